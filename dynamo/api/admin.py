@@ -20,7 +20,7 @@ from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.reports.divergence import ComparisonCounts, count_compared_partitions
-from dynamo.core.reports.dots import ActorNames
+from dynamo.core.reports.dots import RecentActorNames
 from dynamo.core.reports.gossip import GossipReport
 from dynamo.core.reports.key_clocks import KeyClocks, siblings_and_clock_of
 from dynamo.core.reports.key_copies import KeyCopies
@@ -75,6 +75,7 @@ class AdminReports:
     ) -> None:
         self._certificates = certificates
         self._node = node
+        self._actor_names = RecentActorNames()
         self._view = node.view
         self._buckets = buckets
         reports = node.reports
@@ -282,8 +283,8 @@ class AdminReports:
     def named_clock(self, view: ObjectView) -> dict[str, int]:
         """An object's vector clock, with readable names instead of actor ids."""
         clock = view.state.version_vector()
-        names = ActorNames(clock, self._node.reports.actor_owners())
-        return {dot.name: dot.counter for dot in names.name_clock(clock)}
+        names = self._actor_names.names_of(clock, self._node.reports.actor_owners())
+        return names.counters_by_name(clock)
 
     def key_clocks_report(self, key: Key, read: ObjectView) -> KeyClocks:
         """The dots and the vector clock that a read of a key has seen."""

@@ -6,7 +6,6 @@
 import asyncio
 import math
 from collections.abc import Callable, Iterable
-from functools import cache, partial
 from typing import Final
 
 from dynamo.api.buckets import BucketService
@@ -64,6 +63,7 @@ class FollowedKey:
     """
 
     __slots__ = (
+        "bucket",
         "confirmation_count",
         "due_s",
         "is_counted",
@@ -83,6 +83,7 @@ class FollowedKey:
 
     def __init__(self, key: bytes) -> None:
         self.name: Key = decode_key(key)
+        self.bucket = Bucket(self.name.bucket_type, self.name.bucket)
         self.watch_groups: list[dict[Watch, None]] = []
         self.newcomers: dict[Watch, None] = {}
         self.is_named = False
@@ -102,11 +103,6 @@ class FollowedKey:
     def is_certainly_absent(self) -> bool:
         """Whether it was read as deleted, nothing newer was reported, and no watch names it."""
         return self.is_deleted and self.progress.is_settled and not self.is_counted
-
-    @property
-    def bucket(self) -> Bucket:
-        """The bucket of the key."""
-        return Bucket(self.name.bucket_type, self.name.bucket)
 
 
 class KeyFollower:
@@ -331,7 +327,11 @@ class KeyFollower:
         if followed.is_large is not None:
             return followed.is_large
         # A primary reads its own copy, unless that is outdated.
-        return followed.progress.has_failed or self._view.me not in self._view.primaries(key)
+        return followed.progress.has_failed or not self._is_primary(key, followed.bucket)
+
+    def _is_primary(self, key: bytes, bucket: Bucket) -> bool:
+        view = self._view
+        return view.me in view.preference_list(key, self._properties(*bucket).n_val).primaries
 
     def _take_watches(self, followed: FollowedKey, *, is_changed: bool) -> Iterable[Watch]:
         """The watches that may need an event."""
@@ -352,7 +352,7 @@ class KeyFollower:
         *,
         is_confirmed: bool,
     ) -> None:
-        render = cache(partial(self._renderer.state, followed.name, view))
+        events: dict[bool, bytes] = {}  # by `Watch.as_json`
         first = ShownState(found, found.clock)
         showings: dict[int, tuple[ShownState, Showing]] = {}  # most watches share their state
         for watch in watches:
@@ -368,7 +368,10 @@ class KeyFollower:
                     showings[id(shown)] = shown, self._choose(followed, shown, first, is_confirmed)
                 _, showing = showings[id(shown)]
             if showing.is_new or (key in watch.failing and not showing.is_withheld):
-                if not watch.offer(key, render(as_json=watch.as_json)):
+                as_json = watch.as_json
+                if as_json not in events:
+                    events[as_json] = self._renderer.state(followed.name, view, as_json=as_json)
+                if not watch.offer(key, events[as_json]):
                     continue
                 watch.failing.pop(key, None)
                 if found.is_from_stand_ins and not showing.shown.state.is_from_stand_ins:

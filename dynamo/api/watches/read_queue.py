@@ -15,11 +15,11 @@ from dynamo.errors import Overloaded
 from dynamo.node.requests.sources import TASK_SOURCE
 from dynamo.node.tasks import Tasks
 
-READS_MAX: Final = 512
-BUCKET_READS_MAX: Final = 64
+READS_MAX: Final = 1024
+BUCKET_READS_MAX: Final = 128
 
-PACE_INTERVAL_S: Final = 0.01
-PACED_READS_MAX: Final = 40
+PACE_INTERVAL_S: Final = 0.064
+PACED_READS_MAX: Final = 256
 """The most paced reads that start in one interval, which is 4,000 a second."""
 
 
@@ -35,6 +35,11 @@ class Urgency(enum.IntEnum):
     CHANGE = 0
     NEWCOMER = 1
     CHECK = 2
+
+
+_URGENCIES: Final = tuple(Urgency)
+
+_Read = tuple[Bucket, bytes, Urgency]
 
 
 class ReadQueue:
@@ -53,12 +58,15 @@ class ReadQueue:
 
     def add(self, bucket: Bucket, key: bytes, urgency: Urgency) -> None:
         """Queue a key, unless it is already queued with at least this urgency."""
-        if self._urgencies.get(key, len(Urgency)) <= urgency:
+        if self._urgencies.get(key, len(_URGENCIES)) <= urgency:
             return
         self.discard(bucket, key)
+        self._enqueue(bucket, key, urgency)
+        self._start_soon()
+
+    def _enqueue(self, bucket: Bucket, key: bytes, urgency: Urgency) -> None:
         self._urgencies[key] = urgency
         self._waiting[urgency].setdefault(bucket, OrderedDict())[key] = None
-        self._start_soon()
 
     def discard(self, bucket: Bucket, key: bytes) -> None:
         """Remove a key from the queue, if it is there."""
@@ -76,15 +84,25 @@ class ReadQueue:
 
     def _start_reads(self) -> None:
         self._is_starting_soon = False
-        for urgency in Urgency:
-            while self._has_capacity(urgency) and (bucket := self._next_bucket(urgency)):
-                key = next(iter(self._waiting[urgency][bucket]))
-                try:
-                    self._tasks.spawn(self._run(bucket, key), "read of a watched key")
-                except Overloaded:  # the node is stopping
-                    return
+        while read := self._take_next():
+            try:
+                self._tasks.spawn(self._run(read), "reads of watched keys")
+            except Overloaded:  # the node is stopping
+                bucket, key, urgency = read
+                self._count_end(bucket)
+                self._enqueue(bucket, key, urgency)
+                return
+
+    def _take_next(self) -> _Read | None:
+        """The most urgent read that may start now, which is then counted as running."""
+        for urgency in _URGENCIES:
+            waiting = self._waiting[urgency]
+            if waiting and self._has_capacity(urgency) and (bucket := self._next_bucket(urgency)):
+                key = next(iter(waiting[bucket]))
                 self.discard(bucket, key)
                 self._count_start(bucket, urgency)
+                return bucket, key, urgency
+        return None
 
     def _has_capacity(self, urgency: Urgency) -> bool:
         is_paced_out = urgency is not Urgency.CHANGE and self._paced_count >= PACED_READS_MAX
@@ -112,13 +130,20 @@ class ReadQueue:
         self._paced_count = 0
         self._start_soon()
 
-    async def _run(self, bucket: Bucket, key: bytes) -> None:
-        TASK_SOURCE.set(None)  # the read serves all watches, not the connection that caused it
-        try:
-            await self._read(key)
-        finally:
-            self._running_count -= 1
-            self._running[bucket] -= 1
-            if not self._running[bucket]:
-                del self._running[bucket]
-            self._start_soon()
+    def _count_end(self, bucket: Bucket) -> None:
+        self._running_count -= 1
+        self._running[bucket] -= 1
+        if not self._running[bucket]:
+            del self._running[bucket]
+
+    async def _run(self, read: _Read | None) -> None:
+        """Continue with further reads, which is cheaper than a task for each."""
+        TASK_SOURCE.set(None)  # the reads serve all watches, not the connection that caused them
+        while read is not None:
+            bucket, key, _ = read
+            try:
+                await self._read(key)
+            finally:
+                self._count_end(bucket)
+                self._start_soon()
+            read = self._take_next()

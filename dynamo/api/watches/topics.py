@@ -221,7 +221,7 @@ class WatchTopics:
                 self._list_soon(topic)
             else:
                 self._include(topic, interest.name).is_named = True
-                self._set_counted(interest.name, is_counted=True)
+                self._set_counted(interest.name, self._topics_with(interest.name), is_counted=True)
         return topic
 
     def _synchronize(self, watch: Watch, keys: Iterable[bytes], *, is_partial: bool) -> None:
@@ -257,7 +257,7 @@ class WatchTopics:
         _add_to_topic(topic, key, -1, is_counted=followed.is_counted)
         self._add_to_totals(topic, 1)
         if not followed.watch_groups:
-            self._set_counted(key, is_counted=False)
+            self._set_counted(key, (), is_counted=False)
             self.follower.drop(key)
         elif not (topic.interest.is_range or followed.is_named):
             self.follower.request_read(key, Urgency.CHECK)  # it may now be forgotten
@@ -280,7 +280,7 @@ class WatchTopics:
         if exists:
             self._count_within_limits(key)
         else:
-            self._set_counted(key, is_counted=False)
+            self._set_counted(key, self._topics_with(key), is_counted=False)
             self._limit_deleted_keys()
 
     # -- limits ----------------------------------------------------------------------------------
@@ -289,7 +289,8 @@ class WatchTopics:
         self.shown_count += sign * topic.counted * len(topic.watches)
         self.deleted_bytes += sign * topic.all_deleted_bytes
 
-    def _set_counted(self, key: bytes, *, is_counted: bool) -> None:
+    def _set_counted(self, key: bytes, topics: Iterable[_Topic], *, is_counted: bool) -> None:
+        """`topics` are those that have the key."""
         followed = self.follower.keys[key]
         if followed.is_counted == is_counted:
             return
@@ -297,7 +298,7 @@ class WatchTopics:
         sign = 1 if is_counted else -1
         self.counted += sign
         self.names_bytes += sign * len(key)
-        for topic in self._topics_with(key):
+        for topic in topics:
             self._add_to_totals(topic, -1)
             _add_to_topic(topic, key, -1, is_counted=not is_counted)
             _add_to_topic(topic, key, 1, is_counted=is_counted)
@@ -306,8 +307,9 @@ class WatchTopics:
     def _count_within_limits(self, key: bytes) -> None:
         """Count a key, and end the watches of each range that then exceeds a limit."""
         node_error = self.limit_error(0)
-        self._set_counted(key, is_counted=True)
-        for topic in self._topics_with(key):
+        topics = self._topics_with(key)
+        self._set_counted(key, topics, is_counted=True)
+        for topic in topics:
             if topic.counted > limits.RANGE_KEYS_MAX:
                 text = f"the prefix or range has more than {limits.RANGE_KEYS_MAX} keys"
                 advice = "watch a longer prefix or a narrower range"

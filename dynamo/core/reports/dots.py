@@ -18,6 +18,9 @@ from dynamo.core.versioning.siblings import Context
 _CHECKSUM_TESTS_MAX: Final = 20_000
 """The most (actor, member) pairs whose checksum is tested for one clock; about 50 ms of work."""
 
+_RECENT_CLOCKS_MAX: Final = 256
+_RECENT_ACTORS_MAX: Final = 16
+
 
 class NamedDot(Struct, frozen=True, kw_only=True):
     """An actor and a counter, which identify a write or form one entry of a vector clock.
@@ -71,6 +74,26 @@ class ActorOwners:
         return ""
 
 
+class RecentActorNames:
+    """Remembers the names of recent clocks, since neighbouring keys mostly have the same actors."""
+
+    def __init__(self) -> None:
+        self._origins: ActorOwners | None = None
+        self._names: dict[tuple[Actor, ...], ActorNames] = {}
+
+    def names_of(self, clock: Context, origins: ActorOwners) -> "ActorNames":
+        """The names of a clock's actors."""
+        if len(clock) > _RECENT_ACTORS_MAX:
+            return ActorNames(clock, origins)
+        if origins != self._origins or len(self._names) >= _RECENT_CLOCKS_MAX:
+            self._origins = origins
+            self._names.clear()
+        actors = tuple(clock)
+        if actors not in self._names:
+            self._names[actors] = ActorNames(actors, origins)
+        return self._names[actors]
+
+
 class ActorNames:
     """Gives each actor of one key a readable name that is unique within that key."""
 
@@ -83,8 +106,17 @@ class ActorNames:
 
     def name_dot(self, dot: Dot) -> NamedDot:
         """The dot with the name of its actor, which must be one of this key's actors."""
-        actor = dot.actor
         node = self._nodes.get(dot.actor)
+        name = self._name_of(dot)
+        return NamedDot(name=name, node=node, actor=dot.actor.hex(), counter=dot.counter)
+
+    def counters_by_name(self, seen: Context) -> dict[str, int]:
+        """A vector clock with the names of its actors, sorted by name."""
+        return dict(sorted([(self._name_of(Dot(*entry)), entry[1]) for entry in seen.items()]))
+
+    def _name_of(self, dot: Dot) -> str:
+        actor = dot.actor
+        node = self._nodes.get(actor)
         name = node or self._origins.region_of(actor)
         if not name and looks_like_cancellation(dot):
             name = f"retry#{actor.hex()}"
@@ -94,7 +126,7 @@ class ActorNames:
             name += (
                 "#" + (actor[:2] if self._actor_counts_by_prefix[actor[:2]] == 1 else actor).hex()
             )
-        return NamedDot(name=name, node=node, actor=actor.hex(), counter=dot.counter)
+        return name
 
     def name_clock(self, seen: Context) -> list[NamedDot]:
         """The entries of a vector clock as named dots, sorted by name."""
