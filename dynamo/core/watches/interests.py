@@ -1,7 +1,7 @@
 """What is watched, and an index that finds the watchers of a key."""
 
 from collections import Counter
-from os.path import commonprefix
+from itertools import takewhile
 from typing import Generic, NamedTuple, TypeVar
 
 from dynamo.core.ids import Bucket, encode_bucket
@@ -69,7 +69,8 @@ def range_interest(
             "no key between start and end has this prefix: start and end are whole keys, so begin"
             " them with the prefix"
         )
-    shared = commonprefix([query.start, query.stop])
+    pairs = zip(query.start, query.stop, strict=False)
+    shared = bytes(byte for byte, _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
     return interest._replace(name=encoded + max(prefix, shared, key=len))
 
 

@@ -26,7 +26,7 @@ class InterestsUpdated(Reply):
 class UpdateInterests(Request[InterestsUpdated | UnknownWatchSession]):
     """Changes what the sender watches. An interest is a name, and whether it is a prefix.
 
-    With `is_first`, the session replaces the sender's earlier one. `ended` applies before `started`.
+    With `is_first`, the session replaces the sender's earlier one. `ended` applies first.
     """
 
     session: int

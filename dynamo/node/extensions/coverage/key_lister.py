@@ -139,13 +139,14 @@ class KeyLister(Part):
         timeout_s: float,
         partitions: range | None = None,
         prefix: bytes | None = None,
+        within: RangeQuery | None = None,
         completeness: Completeness | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         """Yield the names of all live keys of a bucket, in pages, each name once, in any order.
 
-        `partitions` and `prefix` restrict the listing. Keys with a prefix are found by a range
-        query, and come in order. Where that is not possible (with too few primaries, or among very
-        long keys), the remaining keys are filtered from a full scan.
+        `partitions` restricts the listing, and so does either `prefix` or the range `within`. Such
+        keys are found by a range query, and come in order. Where that is not possible (with too few
+        primaries, or among very long keys), the remaining keys are filtered from a full scan.
 
         Raises:
             BadRequest: the bucket name is invalid.
@@ -154,10 +155,11 @@ class KeyLister(Part):
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
-        whole = prefix_query(bucket, prefix or b"")
+        whole = within or prefix_query(bucket, prefix or b"")
+        is_range = prefix is not None or within is not None
 
         async def find(query: RangeQuery, coverage: ListingContext) -> _Pages:
-            if prefix is not None:
+            if is_range:
                 # With too few primaries, a partial scan finds more: it also asks the stand-ins.
                 with suppress(QuorumError, BadRequest):
                     doubtful = frozenset() if coverage.is_partial else coverage.doubtful
@@ -169,7 +171,7 @@ class KeyLister(Part):
                     return
             async with aclosing(self._scanned_keys(coverage, partitions)) as pages:
                 async for page in pages:
-                    yield list(filter(query.contains_row, page)) if prefix is not None else page
+                    yield list(filter(query.contains_row, page)) if is_range else page
 
         coverage = self.new_context(whole.bucket, quorum, conflicts, timeout_s, completeness)
         with self.limit_concurrency():
