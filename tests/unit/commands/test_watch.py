@@ -137,6 +137,8 @@ async def streaming_node(*connections):
         ("b", "/buckets/b/watch?prefix="),
         ("b --prefix a", "/buckets/b/watch?prefix=a"),
         ("b ann bob --type t", "/types/t/buckets/b/watch?key=ann&key=bob"),
+        ("b --start a --end c", "/buckets/b/watch?start=a&end=c"),
+        ("b --prefix a --start an", "/buckets/b/watch?prefix=a&start=an"),
     ],
 )
 async def test_arguments_select_the_keys(arguments, path):
@@ -152,6 +154,11 @@ async def test_arguments_select_the_keys(arguments, path):
 async def test_invalid_selection_is_a_usage_error(node, arguments):
     result = await run(node, "watch", "b", *arguments)
     assert (result.exit_code, "--prefix" in result.stderr, node.asked) == (2, True, [])
+
+
+async def test_keys_with_bounds_are_a_usage_error(node):
+    result = await run(node, "watch", "b", "k", "--end", "z")
+    assert (result.exit_code, "--end" in result.stderr, node.asked) == (2, True, [])
 
 
 async def test_unknown_bucket_type_gets_advice_to_activate_it(node):
