@@ -1,13 +1,15 @@
 """Ranges with values: one page of a key or index query, followed by a bulk read of its keys.
 
 The read is later than the query, so it decides: a key that has meanwhile been deleted, has expired
-or has lost its term is left out. A key that cannot be read stays in the page, with its error. The
-continuation follows the last row that was read, even if that row was left out.
+or no longer matches is left out, and a key whose term has changed moves to its new position. If
+that position follows the page, a later page has the key. A key that cannot be read stays in the
+page, with its error. The continuation follows the last row that was read, even if that row was left
+out.
 """
 
 import asyncio
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import aclosing
 from typing import Final, NamedTuple
 
@@ -99,15 +101,12 @@ class RangeReader:
         names = [key_name_in_row(query.field, row) for row in rows[: admit_keys(len(rows))]]
         deadline_s = min(deadline_s, self._clock_s() + (read_timeout_s or timeout_s))
         outcomes = await self._read_leading(bucket, names, request.options, deadline_s)
-        entries: list[tuple[bytes, _Outcome]] = []
-        for row, name, outcome in zip(rows, names, outcomes, strict=False):
-            if isinstance(outcome, DynamoError) or _has_row(outcome, query.field, row):
-                entries.append((name, outcome))
-            elif outcome.is_from_stand_ins:
-                entries.append((name, only_stand_ins()))
+        found = dict(zip(rows, outcomes, strict=False))
         if not has_more and len(outcomes) == len(rows):
-            return RangePage(entries, None)
-        return RangePage(entries, query.continuation(rows[len(outcomes) - 1]))
+            return RangePage(_entries(query, found, until=b""), None)
+        last_row = rows[len(outcomes) - 1]
+        entries = _entries(query, found, query.boundary_after(last_row))
+        return RangePage(entries, query.continuation(last_row))
 
     async def _find(
         self, bucket: Bucket, query: RangeQuery, request: RangeRequest, timeout_s: float
@@ -151,10 +150,39 @@ class RangeReader:
         )
 
 
+def _entries(
+    query: RangeQuery, found: Mapping[bytes, _Outcome], until: bytes
+) -> list[tuple[bytes, _Outcome]]:
+    """The entries of a page that ends at the boundary `until`, from its rows and their reads."""
+    field = query.field
+    shown: dict[bytes, _Outcome] = {}
+    changed: dict[bytes, ObjectView] = {}
+    for row, outcome in found.items():
+        if isinstance(outcome, DynamoError) or _has_row(outcome, field, row):
+            shown[row] = outcome
+        elif outcome.is_from_stand_ins:
+            shown[row] = only_stand_ins()
+        elif outcome.exists:
+            changed[key_name_in_row(field, row)] = outcome
+    for row in shown:
+        changed.pop(key_name_in_row(field, row), None)
+    for name, view in changed.items():
+        current_rows = (term + name for term in _terms(view, field))
+        rows = query.in_order(filter(query.contains_row, current_rows))
+        # One row is enough to list the key, and more could exceed `max_results`.
+        if rows and query.is_before(rows[0], until):
+            shown[rows[0]] = view
+    return [(key_name_in_row(field, row), shown[row]) for row in query.in_order(shown)]
+
+
+def _terms(view: ObjectView, field: bytes) -> set[bytes]:
+    return term_prefixes_of(field, (value for _, value in view.values if not value.deleted))
+
+
 def _has_row(view: ObjectView, field: bytes, row: bytes) -> bool:
     """Whether an object that was read still matches the row that a query found for it."""
     if field == KEYS or not view.exists:
         return view.exists
-    terms = term_prefixes_of(field, (value for _, value in view.values if not value.deleted))
+    terms = _terms(view, field)
     term = encoded_term_in_row(row)
     return term in terms or in_other_encoding(term) in terms

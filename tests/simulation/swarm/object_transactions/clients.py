@@ -4,8 +4,7 @@ import asyncio
 import itertools
 
 from tests.simulation.swarm.object_transactions.entries import MISSING, Entry
-from tests.simulation.swarm.object_transactions.listings import KEY_RANGE
-from tests.simulation.swarm.object_transactions.sightings import INDEX_RANGE
+from tests.simulation.swarm.object_transactions.listings import INDEX_RANGE, KEY_RANGE
 from tests.simulation.swarm.transactions.groups import GHOST
 
 MIXES = (

@@ -7,12 +7,12 @@ from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.restoring import states_in
 from tests.simulation.swarm.object_transactions.entries import INDEX
 from tests.simulation.swarm.object_transactions.groups import TIMEOUT, value_in
-from tests.simulation.swarm.object_transactions.sightings import INDEX_RANGE
 from tests.simulation.swarm.transactions.groups import GHOST
 from tests.simulation.swarm.transactions.listings import Listings
 
 QUERY = "a query"
 KEY_RANGE = "a key range"
+INDEX_RANGE = "an index range"
 
 _PATHS = {
     QUERY: f"index/{INDEX}/0/~?return_terms=true",

@@ -12,9 +12,6 @@ from tests.simulation.support.checks import Outcome
 from tests.simulation.swarm.transactions.history import Call, tokens_in
 from tests.simulation.swarm.transactions.model import MISMATCH, READS
 
-INDEX_RANGE = "an index range"
-"""It reads each key after the index, and leaves out one whose term has changed meanwhile."""
-
 
 class Sighting(NamedTuple):
     """One key's value, or None if the key was left out.
@@ -110,5 +107,4 @@ def _may_hide(call, command, write, sighting):
     """Whether a call's command explains why a sighting lacks the key of an acknowledged write."""
     if call.ended_s < write.began_s or call.began_s > sighting.seen_s:
         return False
-    changes_term = sighting.source == INDEX_RANGE and call.ended_s > sighting.current_s
-    return command[0] != "SET" or "PX" in command or "KEEPTTL" in command or changes_term
+    return command[0] != "SET" or "PX" in command or "KEEPTTL" in command

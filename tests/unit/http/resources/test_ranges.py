@@ -167,6 +167,33 @@ async def test_keys_that_stop_matching_before_read_are_left_out(node, client, mo
     assert await paged(client, query, "/types/lww/buckets/b") == ["", "c"]
 
 
+@pytest.mark.parametrize(
+    ("options", "key", "terms", "pages"),
+    [
+        ("", "a", "8", ["bca"]),
+        ("", "c", "1", ["cab"]),
+        ("", "a", "5, 7, 10", ["bac"]),
+        ("", "a", "10", ["bc"]),
+        ("reverse=true", "a", "5", ["cab"]),
+        ("max_results=2", "b", "1", ["ba", "c"]),
+        ("max_results=2", "a", "5", ["b", "ac"]),
+        ("max_results=2&reverse=true", "c", "1", ["b", "ac"]),
+    ],
+)
+async def test_key_whose_term_changes_before_read_moves_to_its_new_position(
+    node, client, monkeypatch, options, key, terms, pages
+):
+    for name, term in {"a": 2, "b": 4, "c": 6}.items():
+        await store(client, name, n_int=term)
+
+    async def change():
+        async with serving_client(node) as other:
+            await store(other, key, n_int=terms)
+
+    before_read(monkeypatch, change)
+    assert await paged(client, f"index=n_int&start=0&end=9&{options}") == pages
+
+
 async def test_key_that_cannot_be_read_stays_in_page(client, monkeypatch):
     for key in "abc":
         await store(client, key)
