@@ -4,7 +4,7 @@ Each key is a request of `objects.py`, with its own result or error. An error th
 is raised before any key is touched.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from msgspec import structs
@@ -20,7 +20,7 @@ from dynamo.core.expiry.ttl import JITTERED_TTL_S_MAX, TTL_S_MAX, lifetime_error
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import Keep, Value
-from dynamo.core.versioning.siblings import Context
+from dynamo.core.versioning.siblings import Context, Siblings
 from dynamo.errors import BadRequest, DynamoError, ObjectTooLarge
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
 from dynamo.node.requests.scope import RequestScope
@@ -111,8 +111,12 @@ class BulkRequests:
         timeout_s: float,
         *,
         bytes_max: int | None = None,
+        hints: Mapping[bytes, Siblings] | None = None,
     ) -> list[ObjectView | DynamoError]:
-        """Read objects. A key fails if its value would take the answer beyond `bytes_max`."""
+        """Read objects. A key fails if its value would take the answer beyond `bytes_max`.
+
+        `hints` has the states of undelivered hints, by key name, to merge into what is read.
+        """
         self._checked_properties(bucket).read_quorum(options)
         bytes_max = bytes_max or BYTES_MAX
         left_bytes = bytes_max
@@ -127,6 +131,8 @@ class BulkRequests:
                 )
 
         def make_result(request: KeyRequest[Any]) -> ObjectView:
+            if hints and request.key.key in hints:
+                request.state = request.state.merge(hints[request.key.key])
             size_bytes = request.size_bytes + (
                 request.query_results.size_bytes if request.query_results else 0
             )

@@ -11,6 +11,7 @@ from dynamo.core.queries.query import Completeness, RangeQuery
 from dynamo.core.queries.rows import decode_row_term
 from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
+from dynamo.node.extensions.coverage.hinted_keys import HintReads
 from dynamo.node.node import Node
 from dynamo.node.work_budget import WorkShare
 
@@ -61,6 +62,7 @@ class QueryService:
         options: RequestOptions = NO_OPTIONS,
         completeness: Completeness | None = None,
         is_exact: bool = False,
+        hint_reads: HintReads | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         """The query's first `max_rows` rows, or all, in order and in pages (`KeyLister.find_rows`).
 
@@ -87,6 +89,7 @@ class QueryService:
             max_rows=None if terms else max_rows,
             completeness=completeness,
             is_exact=is_exact,
+            hint_reads=hint_reads,
         )
         return _filter_pages(pages, terms, query.field, max_rows) if terms else pages
 

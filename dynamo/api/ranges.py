@@ -11,6 +11,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import aclosing
+from functools import partial
 from typing import Final, NamedTuple
 
 from dynamo.api.bulk import BulkRequests
@@ -27,7 +28,9 @@ from dynamo.core.queries.rows import (
     key_name_in_row,
     term_prefixes_of,
 )
+from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError, ObjectTooLarge, only_stand_ins
+from dynamo.node.extensions.coverage.hinted_keys import HintReads
 
 RESULTS_DEFAULT: Final = 100
 
@@ -95,12 +98,14 @@ class RangeReader:
         query = request.bounds.query(bucket)._replace(reverse=request.reverse)
         if request.continuation:
             query = query.resume_after(request.continuation)
-        rows, has_more = await self._find(bucket, query, request, timeout_s)
+        hint_reads: HintReads = {}
+        rows, has_more = await self._find(bucket, query, request, timeout_s, hint_reads)
         if not rows:
             return RangePage([], None)
         names = [key_name_in_row(query.field, row) for row in rows[: admit_keys(len(rows))]]
+        names, hints = await _read_leading_hints(names, hint_reads)
         deadline_s = min(deadline_s, self._clock_s() + (read_timeout_s or timeout_s))
-        outcomes = await self._read_leading(bucket, names, request.options, deadline_s)
+        outcomes = await self._read_leading(bucket, names, hints, request.options, deadline_s)
         found = dict(zip(rows, outcomes, strict=False))
         if not has_more and len(outcomes) == len(rows):
             return RangePage(_entries(query, found, until=b""), None)
@@ -109,7 +114,12 @@ class RangeReader:
         return RangePage(entries, query.continuation(last_row))
 
     async def _find(
-        self, bucket: Bucket, query: RangeQuery, request: RangeRequest, timeout_s: float
+        self,
+        bucket: Bucket,
+        query: RangeQuery,
+        request: RangeRequest,
+        timeout_s: float,
+        hint_reads: HintReads,
     ) -> tuple[list[bytes], bool]:
         """The rows of one page, and whether another row follows."""
         limit = min(request.max_results, KEYS_MAX)
@@ -121,6 +131,7 @@ class RangeReader:
             options=request.options,
             completeness=request.completeness,
             is_exact=request.bounds.is_exact,
+            hint_reads=hint_reads,
         )
         rows: list[bytes] = []
         size_bytes = 0
@@ -134,10 +145,15 @@ class RangeReader:
         return rows, False
 
     async def _read_leading(
-        self, bucket: Bucket, names: list[bytes], options: RequestOptions, deadline_s: float
+        self,
+        bucket: Bucket,
+        names: list[bytes],
+        hints: Mapping[bytes, Siblings],
+        options: RequestOptions,
+        deadline_s: float,
     ) -> list[_Outcome]:
         """Read as many of the first keys as fit into one response, and at least one."""
-        get_many = self._bulk.get_many
+        get_many = partial(self._bulk.get_many, hints=hints)
         outcomes = await get_many(
             bucket, names, options, deadline_s - self._clock_s(), bytes_max=BYTES_MAX
         )
@@ -148,6 +164,21 @@ class RangeReader:
         return outcomes or await get_many(
             bucket, names[:1], options, deadline_s - self._clock_s(), bytes_max=sys.maxsize
         )
+
+
+async def _read_leading_hints(
+    names: list[bytes], hint_reads: HintReads
+) -> tuple[list[bytes], dict[bytes, Siblings]]:
+    """The first keys whose hints fit into one response, at least one, and those hints."""
+    hints: dict[bytes, Siblings] = {}
+    size_bytes = 0
+    for at, name in enumerate(names):
+        if name in hint_reads and name not in hints:
+            hints[name] = await hint_reads[name]()
+            size_bytes += sum(len(value) for _, value in hints[name].dots())
+            if at and size_bytes > BYTES_MAX:
+                return names[:at], hints
+    return names, hints
 
 
 def _entries(

@@ -13,6 +13,7 @@ from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.ids import Bucket
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest
+from dynamo.node.extensions.coverage import hinted_keys
 from dynamo.node.extensions.coverage.empty_gateways import CHECK_INTERVAL_S
 from dynamo.node.extensions.coverage.hint_survey import WAIT_S_MAX
 from dynamo.node.repair.hint_finder import HintFinder
@@ -78,18 +79,59 @@ async def ask_all(ports, node):
 
 
 @pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
-def test_listing_waits_for_hints_and_fails_if_they_stay(level):
+def test_listing_includes_hints_that_are_not_delivered(level):
     async def program(world, ports):
         await write_without(world, ports, ["n1", "n2", "n3"])
         began_s = world.loop.time()
-        assert set((await ask_all(ports, "n1")).values()) == {"not-ready"}
+        assert await ask_all(ports, "n1") == RESULTS
         assert world.loop.time() - began_s < len(RESULTS) * (WAIT_S_MAX + 1)
         marked = await ports.ask("n1", "GET", "/buckets/b/keys?keys=true&allow_partial=true")
         assert json.loads(marked.body)["partial"]
-        world.loop.call_later(1, world.switch_repairs, {"hinted_handoff": True})
+        world.loop.call_later(WAIT_S_MAX / 2, world.switch_repairs, {"hinted_handoff": True})
         assert await ask_all(ports, "n1") == RESULTS
 
     with_cluster(program, level=level)
+
+
+def test_listing_omits_keys_that_undelivered_hints_delete():
+    async def program(world, ports):
+        await write_without(world, ports, [])
+        reads = {key: await ports.ask("n5", "GET", f"/buckets/b/keys/{key}") for key in KEYS}
+        absent = ["n1", "n2", "n3"]
+        for name in absent:
+            world.crash(name)
+        await asyncio.sleep(NOTICED_S)
+        for key, read in reads.items():
+            context = {"X-Riak-Vclock": read.headers["x-riak-vclock"]}
+            assert (
+                await ports.ask("n5", "DELETE", f"/buckets/b/keys/{key}", context)
+            ).status == 204
+        await asyncio.gather(*map(world.start, absent))
+        await asyncio.sleep(NOTICED_S)
+        assert await ask_all(ports, "n1") == {
+            path: type(result)() for path, result in RESULTS.items()
+        }
+
+    with_cluster(program)
+
+
+def test_listing_includes_hints_while_another_node_is_down():
+    async def program(world, ports):
+        await write_without(world, ports, ["n1", "n2", "n3"])
+        world.crash("n4")
+        await asyncio.sleep(NOTICED_S)
+        assert await ask_all(ports, "n1") == RESULTS
+
+    with_cluster(program)
+
+
+def test_query_fails_if_its_hints_exceed_the_memory_limit(monkeypatch):
+    async def program(world, ports):
+        await write_without(world, ports, ["n1", "n2", "n3"])
+        assert await ask_all(ports, "n1") == RESULTS | {"/buckets/b/index/t_bin/x?r=2": "not-ready"}
+
+    monkeypatch.setattr(hinted_keys, "MEMORY_BYTES_MAX", 4000)  # enough for any one partition
+    with_cluster(program)
 
 
 @pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
@@ -210,7 +252,7 @@ def check_increase_of_n_val(*, level=LEVEL_MAX, is_holder_down=False):
         world.switch_repairs({"hinted_handoff": is_holder_down})
         await set_n_val(world, 3)
         path = "/buckets/b/keys?keys=true"
-        assert await ask(ports, "n1", path) in (KEYS, "not-ready", "quorum-not-met"), "incomplete"
+        assert await ask(ports, "n1", path) in (KEYS, "quorum-not-met"), "incomplete"
         assert "may hold undelivered hints" in world.node("n1").rebalancing.incoming_moves.obstacle
         await asyncio.gather(*map(world.start, down))
         world.switch_repairs({"hinted_handoff": True})

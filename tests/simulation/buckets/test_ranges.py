@@ -21,6 +21,7 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.queries.query import Bounds
 from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import join_contexts
 from dynamo.node.extensions.coverage import queries, query_answers
 from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
@@ -54,16 +55,22 @@ def draw_name(rng):
     return b"".join(rng.choices(PIECES, k=rng.randint(1, 3)))
 
 
-async def change(world, rng, model, name, at):
-    """Add a sibling to a key, replace its values, or delete them."""
+async def read_context(world, name, at):
+    key = Key(*BUCKET, name)
+    view = await world.ask(at, lambda api: api.objects.get(key, RequestOptions(), RequestScope(10)))
+    return view.state.context()
+
+
+async def change(world, rng, model, name, at, earlier_context=None):
+    """Add a sibling to a key, replace its values, or delete them.
+
+    `earlier_context` covers the writes that the running nodes may lack.
+    """
     key = Key(*BUCKET, name)
     action = rng.choice(["add", "add", "replace", "delete"])
     context = None
     if action != "add":
-        view = await world.ask(
-            at, lambda api: api.objects.get(key, RequestOptions(), RequestScope(10))
-        )
-        context = view.state.context()
+        context = join_contexts(await read_context(world, name, at), earlier_context or {})
         model[name].clear()
     if action == "delete":
         await world.ask(
@@ -129,29 +136,44 @@ async def read_range(world, rng, request, results_max):
     return found
 
 
-def compare_with_model(seed):
+async def leave_hints(world, rng, model, names):
+    """Write through two nodes while the others are stopped, and never deliver the hints."""
+    running = rng.sample(world.names, 2)
+    contexts = {name: await read_context(world, name, running[0]) for name in names}
+    world.switch_repairs({"hinted_handoff": False, "anti_entropy": False, "read_repair": False})
+    for stopped in sorted(set(world.names).difference(running)):
+        await world.stop(stopped)
+    await asyncio.sleep(3)
+    for name in rng.choices(names, k=35):
+        await change(world, rng, model, name, rng.choice(running), contexts[name])
+
+
+def compare_with_model(seed, *, has_hints=False):
     rng = random.Random(seed)
 
     async def scenario(world):
         await world.start_all()
         model = defaultdict(list)
         names = [draw_name(rng) for _ in range(25)]
-        for stopped in (None, rng.choice(world.names)):
+        for stopped in [None] if has_hints else [None, rng.choice(world.names)]:
             if stopped:
                 await world.stop(stopped)
             running = [name for name in world.names if name != stopped]
             for _ in range(35):
                 await change(world, rng, model, rng.choice(names), rng.choice(running))
+        if has_hints:
+            await leave_hints(world, rng, model, names)
         await world.start_all()
         await asyncio.sleep(2 * SHORT_TTL_S)
-        for _ in range(12):
+        for _ in range(4 if has_hints else 12):
             bounds, ascending = draw_range(rng, model)
             for reverse in (False, True):
                 request = RangeRequest(bounds, reverse)
                 found = await read_range(world, rng, request, len(ascending))
                 assert found == (ascending[::-1] if reverse else ascending), request
 
-    options = WorldOptions(nodes=rng.choice([3, 3, 5]), partitions=8, cluster=CLUSTER)
+    nodes = 5 if has_hints else rng.choice([3, 3, 5])
+    options = WorldOptions(nodes=nodes, partitions=8, cluster=CLUSTER)
     if options.nodes == 3:  # without stand-ins, nothing has to repair the node that was stopped
         unrepaired = {"anti_entropy": False, "hinted_handoff": False, "read_repair": False}
         options = replace(options, settings=replace(options.settings, **unrepaired))
@@ -170,6 +192,11 @@ def compare_with_model(seed):
 @pytest.mark.parametrize("seed", range(sized(8, thorough=200)))
 def test_ranges_match_sorted_model(seed):
     compare_with_model(seed)
+
+
+@pytest.mark.parametrize("seed", range(sized(2, thorough=50)))
+def test_ranges_match_sorted_model_while_hints_cannot_be_delivered(seed):
+    compare_with_model(seed, has_hints=True)
 
 
 def test_model_detects_boundary_that_ignores_direction():

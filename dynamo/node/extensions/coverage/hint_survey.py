@@ -8,7 +8,9 @@ some may be hints. A listing has no key whose hints it could request as a read d
    and is meant for a different primary.
 2. The listing asks every node for which nodes it holds hints of the bucket. A node is *doubtful* if
    it does not answer, or if there are hints for it. It accounts for at most one copy of a write.
-3. If more than N - R nodes are doubtful, the listing waits for handoff, and otherwise fails.
+3. If more than N - R nodes are doubtful, the listing briefly waits for handoff. It then lists the
+   remaining hints where they are (`hinted_keys.py`), so that only the silent nodes are doubtful. It
+   fails if those are still too many.
 4. Doubtful primaries do not count towards R, and each other doubtful node adds one to R
    (`scans.py`). The primaries that are read then include a copy of every write.
 
@@ -26,9 +28,10 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Set
 from contextlib import aclosing
 from typing import Any, Final, TypeVar
 
+from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_bucket
-from dynamo.core.reports.wording import list_nodes, subject_and_verb
-from dynamo.errors import DeadlineExceeded, NotReady, QuorumError
+from dynamo.core.reports.wording import subject_and_verb
+from dynamo.errors import DeadlineExceeded, QuorumError
 from dynamo.node.calls import call_all
 from dynamo.node.extensions.coverage.scans import ListingContext
 from dynamo.node.peers.hint_targets import targets_in_reply
@@ -36,8 +39,11 @@ from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.hints import FindHints, HintsFound
 from dynamo.rpc.messages.reports import AskReport
 
-WAIT_S_MAX: Final = 5.0
-"""The longest wait for handoff. A listing also spends at most half of its time on it."""
+WAIT_S_MAX: Final = 1.0
+"""The longest wait for handoff, which is cheaper than searching the hints of every partition.
+
+A listing of some partitions waits in proportion, and none spends more than a quarter of its time.
+"""
 
 ROUND_S: Final = 0.2
 """How often the survey is repeated during the wait, and how long it waits for a lagging node."""
@@ -51,14 +57,15 @@ class TooManySilentNodes(QuorumError):
 
 
 async def complete_pages(
-    coverage: ListingContext, find: Callable[[], AsyncGenerator[_Page, None]]
+    coverage: ListingContext,
+    find: Callable[[], AsyncGenerator[_Page, None]],
+    partitions: range | None = None,
 ) -> AsyncGenerator[_Page, None]:
     """Yield the pages of `find`, once `coverage` knows which nodes are doubtful.
 
     Raises:
         QuorumError: too many nodes do not answer, and partial results are not allowed.
         DeadlineExceeded: the listing's timeout left reachable nodes too little time to answer.
-        NotReady: hints were not delivered in time, and partial results are not allowed.
     """
     if _may_have_sloppy_writes(coverage):
         survey = HintSurvey(coverage)
@@ -73,7 +80,7 @@ async def complete_pages(
                         async for page in pages:
                             yield page
                         return
-            await survey.find_doubtful_nodes(await replies)
+            await survey.find_doubtful_nodes(await replies, partitions)
         finally:
             replies.cancel()
     async with aclosing(find()) as pages:
@@ -162,10 +169,11 @@ class HintSurvey:
             for node in self._members
         )
 
-    async def find_doubtful_nodes(self, replies: _Replies) -> None:
+    async def find_doubtful_nodes(self, replies: _Replies, partitions: range | None = None) -> None:
         """Continue from the first `replies` until few enough nodes are doubtful, or give up."""
         coverage = self._coverage
-        until_s = self._began_s + min(WAIT_S_MAX, (coverage.deadline_s - self._began_s) / 2)
+        share = 1.0 if partitions is None else len(partitions) / self._view.ring.partitions
+        until_s = self._began_s + min(share * WAIT_S_MAX, (coverage.deadline_s - self._began_s) / 4)
         self._record(replies)
         while not self._is_tolerable(self._doubtful):
             if coverage.completeness is not None:
@@ -175,13 +183,23 @@ class HintSurvey:
                 if self._was_hurried and self._is_tolerable(self._silent - self._view.reachable):
                     raise DeadlineExceeded(definite=True)
                 raise self._silent_nodes_error()
-            if coverage.clock_s() >= until_s:
-                raise self._pending_hints_error()
+            if coverage.clock_s() + ROUND_S > until_s:
+                coverage.doubtful = frozenset(self._silent)
+                coverage.hint_slots = self._hint_slots()
+                return
             asked_s = coverage.clock_s()
             self._record(await self.ask(waits=True))
             if not self._is_tolerable(self._doubtful):
                 await asyncio.sleep(asked_s + ROUND_S - coverage.clock_s())
         coverage.doubtful = frozenset(self._doubtful)
+
+    def _hint_slots(self) -> tuple[Slot, ...]:
+        """The hints to list. A silent target is doubtful anyway, which accounts for its hints."""
+        return tuple(
+            Slot(holder, target)
+            for holder, targets in sorted(self._targets_by_holder.items())
+            for target in sorted(targets - self._silent)
+        )
 
     def _record(self, replies: _Replies) -> None:
         """Hints that a node stores after its first reply belong to later writes."""
@@ -217,10 +235,3 @@ class HintSurvey:
             " some keys"
         )
         return error
-
-    def _pending_hints_error(self) -> NotReady:
-        targets = list_nodes(sorted(set[NodeId]().union(*self._targets_by_holder.values())))
-        return NotReady(
-            f"the result could be incomplete, because hints for {targets} are still pending; retry"
-            " when `dynamo hints` shows none, or accept a partial result with allow_partial"
-        )

@@ -48,8 +48,8 @@ from dynamo.core.queries.query import Completeness, RangeQuery, prefix_query
 from dynamo.core.queries.rows import KEYS, visible_term_prefixes
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.support.metrics import Gauge, Metric
-from dynamo.core.versioning.siblings import Siblings
-from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
+from dynamo.core.versioning.siblings import EMPTY, Siblings
+from dynamo.errors import BadRequest, DeadlineExceeded, NotReady, Overloaded, QuorumError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage.empty_gateways import EmptyGateways
@@ -58,8 +58,14 @@ from dynamo.node.extensions.coverage.hint_survey import (
     complete_pages,
     wait_for_hints,
 )
+from dynamo.node.extensions.coverage.hinted_keys import (
+    HintedKeys,
+    HintedPartitionScan,
+    HintedSearch,
+    HintReads,
+)
 from dynamo.node.extensions.coverage.queries import IndexSearch
-from dynamo.node.extensions.coverage.scans import ListingContext, PartitionScan
+from dynamo.node.extensions.coverage.scans import ListingContext
 from dynamo.node.extensions.coverage.term_encodings import find_in_both_encodings
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -146,12 +152,13 @@ class KeyLister(Part):
 
         `partitions` restricts the listing, and so does either `prefix` or the range `within`. Such
         keys are found by a range query, and come in order. Where that is not possible (with too few
-        primaries, or among very long keys), the remaining keys are filtered from a full scan.
+        primaries, too many hints, or among very long keys), the remaining keys are filtered from a
+        full scan.
 
         Raises:
             BadRequest: the bucket name is invalid.
             QuorumError: too few nodes answer, and `completeness` is None.
-            NotReady: hints were not delivered in time, and `completeness` is None.
+            NotReady: too many hints are pending to search them, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
@@ -161,7 +168,7 @@ class KeyLister(Part):
         async def find(query: RangeQuery, coverage: ListingContext) -> _Pages:
             if is_range:
                 # With too few primaries, a partial scan finds more: it also asks the stand-ins.
-                with suppress(QuorumError, BadRequest):
+                with suppress(QuorumError, BadRequest, NotReady):
                     doubtful = frozenset() if coverage.is_partial else coverage.doubtful
                     strict = replace(coverage, completeness=None, doubtful=doubtful)
                     async with aclosing(self._search(query, strict, partitions)) as pages:
@@ -176,7 +183,7 @@ class KeyLister(Part):
         coverage = self.new_context(whole.bucket, quorum, conflicts, timeout_s, completeness)
         with self.limit_concurrency():
             find_all = partial(self._in_current_generation, whole, coverage, find)
-            async with aclosing(complete_pages(coverage, find_all)) as pages:
+            async with aclosing(complete_pages(coverage, find_all, partitions)) as pages:
                 async for page in pages:
                     yield page
 
@@ -198,16 +205,18 @@ class KeyLister(Part):
         max_rows: int | None = None,
         completeness: Completeness | None = None,
         is_exact: bool = False,
+        hint_reads: HintReads | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         """A query's first `max_rows` rows, or all, in order and in pages.
 
         A query that `is_exact` asks for one term, and matches it in both UTF-8 and Latin-1.
+        The results that needed hints are added to `hint_reads`, since a plain read may miss them.
 
         Raises:
             BadRequest: too many rows share a long prefix to be sorted.
             LevelTooLow: the query is in reverse, and the cluster has not been upgraded.
             QuorumError: too few nodes answer, and `completeness` is None.
-            NotReady: hints were not delivered in time, and `completeness` is None.
+            NotReady: too many hints are pending to search them, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
@@ -217,7 +226,7 @@ class KeyLister(Part):
 
         def find(range_query: RangeQuery, context: ListingContext) -> _Pages:
             def search(part: RangeQuery) -> _Pages:
-                return self._search(part, context, partitions=None, max_rows=max_rows)
+                return self._search(part, context, None, max_rows, hint_reads)
 
             return (
                 find_in_both_encodings(range_query, search, max_rows)
@@ -268,12 +277,17 @@ class KeyLister(Part):
         coverage: ListingContext,
         partitions: range | None,
         max_rows: int | None = None,
+        hint_reads: HintReads | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         searched_partitions = (
             range(self._view.ring.partitions) if partitions is None else partitions
         )
         read = partial(self._read_starts, coverage, query.field, query.bucket)
-        return IndexSearch(query, coverage, searched_partitions, read).pages(max_rows)
+        search = IndexSearch(query, coverage, searched_partitions, read)
+        if not coverage.hint_slots:
+            return search.pages(max_rows)
+        with_hints = HintedSearch(query, coverage, searched_partitions, read, hint_reads)
+        return with_hints.pages(search.pages(None), max_rows)
 
     async def _scanned_keys(
         self, coverage: ListingContext, partitions: range | None
@@ -291,7 +305,7 @@ class KeyLister(Part):
                 coverage.extend_deadline()
                 batch += [key[len(prefix) :] for key in found.live]
                 for key in found.contested:
-                    if await self._is_live(key, coverage):
+                    if await self._is_live(key, scan):
                         batch.append(key[len(prefix) :])
                     coverage.extend_deadline()
         if batch:
@@ -312,7 +326,7 @@ class KeyLister(Part):
 
         Raises:
             QuorumError: too few nodes answer, and `completeness` is None.
-            NotReady: hints were not delivered in time, and `completeness` is None.
+            NotReady: too many hints are pending to search them, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
@@ -339,10 +353,11 @@ class KeyLister(Part):
                 for name in sorted(in_doubt - listed):
                     bucket = encode_bucket(Bucket(bucket_type, name))
                     whole = coverage.with_prefix(generations.add_generation_tag(bucket))
-                    if await self._holds_keys(PartitionScan(scan.partition, whole)):
+                    if await self._holds_keys(HintedPartitionScan(scan.partition, whole)):
                         listed.add(name)
                         yield [name]
-            if coverage.doubtful or coverage.failed or self._view.peers() - self._view.reachable:
+            unreachable = self._view.peers() - self._view.reachable
+            if coverage.doubtful or coverage.hint_slots or coverage.failed or unreachable:
                 for name in await self._buckets_with_other_n_val(bucket_type, coverage, listed):
                     yield [name]
 
@@ -426,11 +441,11 @@ class KeyLister(Part):
 
     def _scans(
         self, coverage: ListingContext, partitions: range | None = None
-    ) -> Iterator[PartitionScan]:
+    ) -> Iterator[HintedPartitionScan]:
         """Yield a scan for each partition, with the next `LOOK_AHEAD` scans already started."""
-        begun: deque[PartitionScan] = deque()
+        begun: deque[HintedPartitionScan] = deque()
         for partition in range(self._view.ring.partitions) if partitions is None else partitions:
-            scan = PartitionScan(partition, coverage)
+            scan = HintedPartitionScan(partition, coverage)
             scan.begin()
             begun.append(scan)
             if len(begun) > LOOK_AHEAD:
@@ -438,22 +453,24 @@ class KeyLister(Part):
         while begun:
             yield begun.popleft()
 
-    async def _holds_keys(self, scan: PartitionScan) -> bool:
+    async def _holds_keys(self, scan: HintedPartitionScan) -> bool:
         """Whether a scan finds a live key."""
         while not scan.ended:
             found = await scan.read_next_keys()
             if found.live:
                 return True
             for key in found.contested:
-                if await self._is_live(key, scan.coverage):
+                if await self._is_live(key, scan):
                     return True
         return False
 
-    async def _is_live(self, key: bytes, coverage: ListingContext) -> bool:
+    async def _is_live(self, key: bytes, scan: HintedPartitionScan) -> bool:
         """Whether a client that reads the key would be shown a value."""
+        coverage = scan.coverage
         bucket = generation_prefix(key)
+        name = key[len(bucket) :]
         try:
-            return bool(await self._read_starts(coverage, KEYS, bucket, key[len(bucket) :]))
+            return bool(await self._read_starts(coverage, KEYS, bucket, name, scan.hinted))
         except QuorumError as error:
             coverage.mark_partial_or_raise(error)
             return False
@@ -464,9 +481,11 @@ class KeyLister(Part):
         field: bytes,
         bucket: bytes,
         name: bytes,
+        hinted: HintedKeys | None = None,
     ) -> set[bytes]:
         """Read a key through a quorum, and return its index terms (`visible_term_prefixes`)."""
         key = bucket + name
+        hints = EMPTY if hinted is None else await hinted.read(key)
         timeout_s = coverage.remaining_s
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)
@@ -484,4 +503,6 @@ class KeyLister(Part):
             if coverage.completeness is None:
                 log.warning("key listing stopped at an unreadable key", extra={"key": repr(key)})
             raise
+        if hints is not EMPTY:
+            state = state.merge(hints)
         return visible_term_prefixes(field, state, coverage.conflicts, self._cluster_ms)

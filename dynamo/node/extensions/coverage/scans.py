@@ -77,6 +77,7 @@ class ListingContext:
             deadline.
         completeness: if given, the result may be partial.
         doubtful: the nodes that may lack or hide sloppy writes (`hint_survey.py`).
+        hint_slots: the holders and targets of the hints to list as well (`hinted_keys.py`).
         empty_gateways: the gateways that are known to hold no hints.
         has_stand_ins: false if every node is a primary of every key. Hints then count towards no
             quorum, unless the cluster has just shrunk, so a doubtful node may replace a failed one.
@@ -96,6 +97,7 @@ class ListingContext:
     step_timeout_s: float = field(default=0.0, kw_only=True)
     completeness: Completeness | None = field(default=None, kw_only=True)
     doubtful: frozenset[NodeId] = field(default=frozenset(), kw_only=True)
+    hint_slots: tuple[Slot, ...] = field(default=(), kw_only=True)
     empty_gateways: frozenset[NodeId] = field(default=frozenset(), kw_only=True)
     has_stand_ins: bool = field(default=True, kw_only=True)
     failed: set[NodeId] = field(default_factory=set, init=False)

@@ -1,7 +1,8 @@
 """The invariant of complete listings: a listing, count or query has every acknowledged key.
 
 Otherwise it fails, or is marked as partial if it has `allow_partial`. This is checked all the time:
-during a fault, at the moment when it ends, and while its hints are pending.
+during a fault, at the moment when it ends, and while its hints are pending. It may not fail if
+all nodes respond, even if full disks keep hints from being delivered.
 """
 
 import asyncio
@@ -68,6 +69,19 @@ class ListingCheck:
             if not await self._check(self._rng.choice(self._world.names), path):
                 self._report("failed listing", path)
 
+    async def check_with_full_disks(self):
+        """Every kind of listing succeeds while several nodes refuse their hints."""
+        names = [node.view.me for node in self._world.running_nodes()]
+        full = self._rng.sample(names, min(self._rng.choice((2, 3)), len(names) - 2))
+        for name in full:
+            self._world.machines[name].disk.full = True
+        await self.write(names, PAUSE_S_MAX)
+        for path in (*_PATHS, f"{BUCKET}/bulk/range?index=state_bin&start=new"):
+            if not await self._check(self._rng.choice(names), path):
+                self._report("failed listing", f"{path}, with full disks on {full}")
+        for name in full:
+            self._world.machines[name].disk.full = False
+
     async def _check(self, node, path):
         """Returns whether the result was presented as complete."""
         expected = set(self._buckets if "buckets=" in path else self._keys)
@@ -82,7 +96,10 @@ class ListingCheck:
             self._seen["listings: partial"] += 1
             return False
         self._seen["listings: complete"] += 1
-        [result] = document.values()
+        if "/range" in path:
+            result = [row["key"] for row in document["results"] if "error" not in row]
+        else:
+            [result] = document.values()
         is_complete = result >= len(expected) if "/count" in path else expected <= set(result)
         if not is_complete:
             self._report(

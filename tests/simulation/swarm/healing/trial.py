@@ -119,6 +119,7 @@ class _Trial:
             await listing
         await self._listings.check_after_handoff()
         await asyncio.gather(*(client.check_after_handoff() for client in self._clients))
+        await self._listings.check_with_full_disks()
         found = [violation for client in self._clients for violation in client.violations]
         found += self._delays.violations + self._listings.violations
         return Result(
