@@ -163,7 +163,13 @@ class BucketClient(CacheAside[T]):
             if reason := why_no_conflicts(await self.properties()):
                 warn_at_caller(f"this bucket cannot have conflicts: {reason}")
                 return
-        keys = self.list_keys(prefix=prefix, timeout_s=timeout_s, allow_partial=allow_partial)
+        # The reads ask only primaries, so a complete listing must not rely on hints either.
+        keys = self.list_keys(
+            prefix=prefix,
+            timeout_s=timeout_s,
+            sloppy_quorum=None if allow_partial else False,
+            allow_partial=allow_partial,
+        )
         reads = self.get_each(keys, r=r, pr=r or "quorum")
         async for conflict in select_conflicts(reads, on_progress):
             yield conflict

@@ -15,7 +15,7 @@ from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest
 from dynamo.node.extensions.coverage import hinted_keys
 from dynamo.node.extensions.coverage.empty_gateways import CHECK_INTERVAL_S
-from dynamo.node.extensions.coverage.hint_survey import WAIT_S_MAX
+from dynamo.node.extensions.coverage.hint_survey import STRICT_WAIT_S_MAX, WAIT_S_MAX
 from dynamo.node.repair.hint_finder import HintFinder
 from dynamo.rpc.messages.hints import FindHints
 from tests.planted import healing_bugs
@@ -28,14 +28,16 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 KEYS = sorted(f"k{number}" for number in range(30))
 HEADERS = {"Content-Type": "text/plain", "X-Riak-Index-t_bin": "x"}
+STRICT = "/buckets/b/keys?keys=true&sloppy_quorum=false"
 RESULTS = {
     "/buckets/b/keys?keys=true": KEYS,
     "/buckets/b/keys?prefix=k": KEYS,
-    "/buckets/b/keys?keys=true&sloppy_quorum=false": KEYS,
+    STRICT: KEYS,
     "/buckets/b/index/t_bin/x?r=2": KEYS,
     "/buckets/b/count?allow_partial=false": len(KEYS),
     "/buckets?buckets=true": ["b"],
 }
+WITH_PENDING_HINTS = RESULTS | {STRICT: "not-ready"}
 NOTICED_S = 3.0
 
 
@@ -83,8 +85,8 @@ def test_listing_includes_hints_that_are_not_delivered(level):
     async def program(world, ports):
         await write_without(world, ports, ["n1", "n2", "n3"])
         began_s = world.loop.time()
-        assert await ask_all(ports, "n1") == RESULTS
-        assert world.loop.time() - began_s < len(RESULTS) * (WAIT_S_MAX + 1)
+        assert await ask_all(ports, "n1") == WITH_PENDING_HINTS
+        assert world.loop.time() - began_s < len(RESULTS) * WAIT_S_MAX + STRICT_WAIT_S_MAX
         marked = await ports.ask("n1", "GET", "/buckets/b/keys?keys=true&allow_partial=true")
         assert json.loads(marked.body)["partial"]
         world.loop.call_later(WAIT_S_MAX / 2, world.switch_repairs, {"hinted_handoff": True})
@@ -108,9 +110,8 @@ def test_listing_omits_keys_that_undelivered_hints_delete():
             ).status == 204
         await asyncio.gather(*map(world.start, absent))
         await asyncio.sleep(NOTICED_S)
-        assert await ask_all(ports, "n1") == {
-            path: type(result)() for path, result in RESULTS.items()
-        }
+        empty = {path: type(result)() for path, result in RESULTS.items()}
+        assert await ask_all(ports, "n1") == empty | {STRICT: "not-ready"}
 
     with_cluster(program)
 
@@ -120,7 +121,7 @@ def test_listing_includes_hints_while_another_node_is_down():
         await write_without(world, ports, ["n1", "n2", "n3"])
         world.crash("n4")
         await asyncio.sleep(NOTICED_S)
-        assert await ask_all(ports, "n1") == RESULTS
+        assert await ask_all(ports, "n1") == WITH_PENDING_HINTS
 
     with_cluster(program)
 
@@ -128,7 +129,8 @@ def test_listing_includes_hints_while_another_node_is_down():
 def test_query_fails_if_its_hints_exceed_the_memory_limit(monkeypatch):
     async def program(world, ports):
         await write_without(world, ports, ["n1", "n2", "n3"])
-        assert await ask_all(ports, "n1") == RESULTS | {"/buckets/b/index/t_bin/x?r=2": "not-ready"}
+        refused = {"/buckets/b/index/t_bin/x?r=2": "not-ready"}
+        assert await ask_all(ports, "n1") == WITH_PENDING_HINTS | refused
 
     monkeypatch.setattr(hinted_keys, "MEMORY_BYTES_MAX", 4000)  # enough for any one partition
     with_cluster(program)

@@ -18,6 +18,9 @@ For example, with N = 3 and R = 2, one node may be down or have a backlog of hin
 then read from all of its other primaries. While `n_val` is being raised, the argument must also
 hold for the former N and the old replicas (`streaming/older_hints.py`).
 
+A listing that itself has a strict quorum never lists hints: it waits longer, and then fails.
+Exports rely on this, because they go on to read the keys from the primaries alone.
+
 The survey must precede the pages, or a hint could be delivered to a primary that has already been
 read. To save that round trip, the first page is read during the survey, and is kept if no node has
 had any such hint since the listing began.
@@ -30,8 +33,8 @@ from typing import Any, Final, TypeVar
 
 from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_bucket
-from dynamo.core.reports.wording import subject_and_verb
-from dynamo.errors import DeadlineExceeded, QuorumError
+from dynamo.core.reports.wording import list_nodes, subject_and_verb
+from dynamo.errors import DeadlineExceeded, NotReady, QuorumError
 from dynamo.node.calls import call_all
 from dynamo.node.extensions.coverage.scans import ListingContext
 from dynamo.node.peers.hint_targets import targets_in_reply
@@ -44,6 +47,9 @@ WAIT_S_MAX: Final = 1.0
 
 A listing of some partitions waits in proportion, and none spends more than a quarter of its time.
 """
+
+STRICT_WAIT_S_MAX: Final = 5.0
+"""The longest wait of a listing with a strict quorum. It spends at most half of its time on it."""
 
 ROUND_S: Final = 0.2
 """How often the survey is repeated during the wait, and how long it waits for a lagging node."""
@@ -65,6 +71,7 @@ async def complete_pages(
 
     Raises:
         QuorumError: too many nodes do not answer, and partial results are not allowed.
+        NotReady: the quorum is strict, and hints were not delivered in time.
         DeadlineExceeded: the listing's timeout left reachable nodes too little time to answer.
     """
     if _may_have_sloppy_writes(coverage):
@@ -172,8 +179,7 @@ class HintSurvey:
     async def find_doubtful_nodes(self, replies: _Replies, partitions: range | None = None) -> None:
         """Continue from the first `replies` until few enough nodes are doubtful, or give up."""
         coverage = self._coverage
-        share = 1.0 if partitions is None else len(partitions) / self._view.ring.partitions
-        until_s = self._began_s + min(share * WAIT_S_MAX, (coverage.deadline_s - self._began_s) / 4)
+        until_s = self._began_s + self._wait_s(partitions)
         self._record(replies)
         while not self._is_tolerable(self._doubtful):
             if coverage.completeness is not None:
@@ -184,6 +190,8 @@ class HintSurvey:
                     raise DeadlineExceeded(definite=True)
                 raise self._silent_nodes_error()
             if coverage.clock_s() + ROUND_S > until_s:
+                if not self._may_list_hints:
+                    raise self._pending_hints_error()
                 coverage.doubtful = frozenset(self._silent)
                 coverage.hint_slots = self._hint_slots()
                 return
@@ -192,6 +200,17 @@ class HintSurvey:
             if not self._is_tolerable(self._doubtful):
                 await asyncio.sleep(asked_s + ROUND_S - coverage.clock_s())
         coverage.doubtful = frozenset(self._doubtful)
+
+    @property
+    def _may_list_hints(self) -> bool:
+        return self._coverage.quorum.sloppy or self._coverage.buckets_only
+
+    def _wait_s(self, partitions: range | None) -> float:
+        timeout_s = self._coverage.deadline_s - self._began_s
+        if not self._may_list_hints:
+            return min(STRICT_WAIT_S_MAX, timeout_s / 2)
+        share = 1.0 if partitions is None else len(partitions) / self._view.ring.partitions
+        return min(share * WAIT_S_MAX, timeout_s / 4)
 
     def _hint_slots(self) -> tuple[Slot, ...]:
         """The hints to list. A silent target is doubtful anyway, which accounts for its hints."""
@@ -235,3 +254,10 @@ class HintSurvey:
             " some keys"
         )
         return error
+
+    def _pending_hints_error(self) -> NotReady:
+        targets = list_nodes(sorted(set[NodeId]().union(*self._targets_by_holder.values())))
+        return NotReady(
+            f"the primaries may lack writes, because hints for {targets} are still pending; retry"
+            " when `dynamo hints` shows none, or accept a partial result with allow_partial"
+        )

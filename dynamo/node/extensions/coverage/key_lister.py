@@ -158,7 +158,7 @@ class KeyLister(Part):
         Raises:
             BadRequest: the bucket name is invalid.
             QuorumError: too few nodes answer, and `completeness` is None.
-            NotReady: too many hints are pending to search them, and `completeness` is None.
+            NotReady: pending hints cannot be searched, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
@@ -216,7 +216,7 @@ class KeyLister(Part):
             BadRequest: too many rows share a long prefix to be sorted.
             LevelTooLow: the query is in reverse, and the cluster has not been upgraded.
             QuorumError: too few nodes answer, and `completeness` is None.
-            NotReady: too many hints are pending to search them, and `completeness` is None.
+            NotReady: pending hints cannot be searched, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
@@ -326,7 +326,7 @@ class KeyLister(Part):
 
         Raises:
             QuorumError: too few nodes answer, and `completeness` is None.
-            NotReady: too many hints are pending to search them, and `completeness` is None.
+            NotReady: pending hints cannot be searched, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """

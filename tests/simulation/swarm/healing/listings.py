@@ -70,14 +70,15 @@ class ListingCheck:
                 self._report("failed listing", path)
 
     async def check_with_full_disks(self):
-        """Every kind of listing succeeds while several nodes refuse their hints."""
+        """Listings succeed while several nodes refuse their hints, unless they are strict."""
         names = [node.view.me for node in self._world.running_nodes()]
         full = self._rng.sample(names, min(self._rng.choice((2, 3)), len(names) - 2))
         for name in full:
             self._world.machines[name].disk.full = True
         await self.write(names, PAUSE_S_MAX)
         for path in (*_PATHS, f"{BUCKET}/bulk/range?index=state_bin&start=new"):
-            if not await self._check(self._rng.choice(names), path):
+            is_complete = await self._check(self._rng.choice(names), path)
+            if not is_complete and "sloppy_quorum=false" not in path:
                 self._report("failed listing", f"{path}, with full disks on {full}")
         for name in full:
             self._world.machines[name].disk.full = False
