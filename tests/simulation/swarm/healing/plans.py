@@ -46,6 +46,7 @@ class HealingPlan:
             level while the first round's hints are pending.
         value_bytes: the size of the values in the `LargeValues` workload.
         has_tiny_filter: whether the announced keys saturate their filter.
+        ends_with_full_disks: whether listings are finally checked while disks refuse their hints.
     """
 
     nodes: int = 5
@@ -56,6 +57,7 @@ class HealingPlan:
     value_bytes: int = 20_000
     has_cold_caches: bool = False
     has_tiny_filter: bool = False
+    ends_with_full_disks: bool = False
     hints_before_reads: bool = True
 
 
@@ -77,6 +79,7 @@ def draw(seed):
         value_bytes=rng.choice((20_000, 20_000, 300_000, USUAL_TIMEOUT_BYTES_MAX + 1)),
         has_cold_caches=rng.random() < 0.2,
         has_tiny_filter=rng.random() < 0.2,
+        ends_with_full_disks=rng.random() < 0.5,
     )
 
 

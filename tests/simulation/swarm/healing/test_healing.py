@@ -22,6 +22,7 @@ PLANS = {
     "isolated target": HealingPlan(rounds=(Round(event="isolate_target"),)),
     "stalled holders": HealingPlan(rounds=(Round(hits_all_primaries=True, event="stall_holders"),)),
     "mixed releases": HealingPlan(releases="mixed"),
+    "full disks": HealingPlan(ends_with_full_disks=True),
 }
 
 

@@ -64,7 +64,10 @@ def run_plan(seed, plan, *, keep_all=False):
     with ExitStack() as patches:
         if plan.has_tiny_filter:
             patches.enter_context(patch.object(key_filter, "FILTER_BYTES", 1))
-        return in_world(seed, options, lambda world: _Trial(world, plan, patches).run())
+        excused = ["failed to store a write"] if plan.ends_with_full_disks else []
+        return in_world(
+            seed, options, lambda world: _Trial(world, plan, patches).run(), excused=excused
+        )
 
 
 class _Trial:
@@ -119,7 +122,8 @@ class _Trial:
             await listing
         await self._listings.check_after_handoff()
         await asyncio.gather(*(client.check_after_handoff() for client in self._clients))
-        await self._listings.check_with_full_disks()
+        if self._plan.ends_with_full_disks:
+            await self._listings.check_with_full_disks()
         found = [violation for client in self._clients for violation in client.violations]
         found += self._delays.violations + self._listings.violations
         return Result(
