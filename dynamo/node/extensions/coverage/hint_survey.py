@@ -29,10 +29,12 @@ had any such hint since the listing began.
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping, Set
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_bucket
+from dynamo.core.quorums.requirements import first_unmet_requirement
 from dynamo.core.reports.wording import list_nodes, subject_and_verb
 from dynamo.errors import DeadlineExceeded, NotReady, QuorumError
 from dynamo.node.calls import call_all
@@ -181,7 +183,7 @@ class HintSurvey:
         coverage = self._coverage
         until_s = self._began_s + self._wait_s(partitions)
         self._record(replies)
-        while not self._is_tolerable(self._doubtful):
+        while not self._can_ignore_hints():
             if coverage.completeness is not None:
                 coverage.completeness.is_partial = True
                 break
@@ -197,7 +199,7 @@ class HintSurvey:
                 return
             asked_s = coverage.clock_s()
             self._record(await self.ask(waits=True))
-            if not self._is_tolerable(self._doubtful):
+            if not self._can_ignore_hints():
                 await asyncio.sleep(asked_s + ROUND_S - coverage.clock_s())
         coverage.doubtful = frozenset(self._doubtful)
 
@@ -239,6 +241,23 @@ class HintSurvey:
         if silent and not self._coverage.has_stand_ins:
             behind -= self._members
         return behind.union(silent)
+
+    def _can_ignore_hints(self) -> bool:
+        """Whether the primaries that are not doubtful are enough for every partition."""
+        doubtful = frozenset(self._doubtful)
+        coverage = self._coverage
+        if not self._is_tolerable(doubtful):
+            return False
+        if doubtful == self._silent or coverage.completeness or not self._may_list_hints:
+            return True  # listing the hints is no remedy, so the scans report any shortfall
+        # A partition may be unable to raise R, as when its primaries share a machine.
+        coverage = replace(coverage, doubtful=doubtful)
+        preferences = map(coverage.preference_list, range(self._view.ring.partitions))
+        distinct = {(one.primaries, one.sets): one for one in preferences}
+        return not any(
+            first_unmet_requirement(coverage.requirements_for(one), set(one.primaries) - doubtful)
+            for one in distinct.values()
+        )
 
     def _is_tolerable(self, doubtful: Set[NodeId]) -> bool:
         return self._view.placement.largest_quorum_among(doubtful) <= self._coverage.spare_count
