@@ -26,8 +26,16 @@ from dynamo.core.ids import TAG_START, NodeId
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import KEYS, key_name_in_row, stored_term_prefixes
 from dynamo.core.versioning.siblings import EMPTY, Siblings
-from dynamo.errors import CodecError, DeadlineExceeded, DynamoError, NotReady, QuorumError
+from dynamo.errors import (
+    CodecError,
+    DeadlineExceeded,
+    DynamoError,
+    NotReady,
+    QuorumError,
+    StorageError,
+)
 from dynamo.node.calls import call
+from dynamo.node.extensions.coverage.hint_survey import TooManySilentNodes
 from dynamo.node.extensions.coverage.scans import (
     PAGE_KEYS,
     ListingContext,
@@ -102,7 +110,7 @@ class HintedKeys:
             page = await self._ask(slot.node, request)
             is_stuck = page.last and position(page.last) <= position(request.after)
             if is_stuck or not coverage.is_page_valid(page):
-                raise self._holder_error(slot.node, "malformed reply")
+                raise self._holder_error(slot.node, CodecError("malformed reply"))
             self.live.update(filter(is_wanted, page.keys))
             self.dead.update(filter(is_wanted, page.dead))
             for key in filter(is_wanted, dict.fromkeys([*page.keys, *page.dead])):
@@ -131,8 +139,8 @@ class HintedKeys:
             try:
                 if reply.data != MISSING:
                     state = state.merge(decode_siblings(reply.data))
-            except CodecError:
-                raise self._holder_error(holder, "malformed reply") from None
+            except CodecError as error:
+                raise self._holder_error(holder, error) from None
         return state
 
     async def _ask(self, holder: NodeId, request: Request[R]) -> R:
@@ -145,13 +153,14 @@ class HintedKeys:
         except DynamoError as error:
             if coverage.remaining_s <= 0:
                 raise DeadlineExceeded(definite=True) from None
-            raise self._holder_error(holder, str(error)) from None
+            raise self._holder_error(holder, error) from None
 
-    def _holder_error(self, holder: NodeId, why: str) -> QuorumError:
-        coverage = self.coverage
-        coverage.reasons[holder] = f"cannot read its hints: {why}"
-        needed = coverage.required_replica_count
-        return coverage.quorum_error("R", needed, needed - 1)
+    def _holder_error(self, holder: NodeId, cause: DynamoError) -> QuorumError:
+        needed = self.coverage.required_replica_count
+        kind = QuorumError if isinstance(cause, StorageError | CodecError) else TooManySilentNodes
+        error = kind("R", needed=needed, got=needed - 1, definite=True)
+        error.reason = f"cannot read the hints that {holder} holds: {cause}"
+        return error
 
 
 class HintedPartitionScan(PartitionScan):
