@@ -252,11 +252,9 @@ class HintSurvey:
             return True  # listing the hints is no remedy, so the scans report any shortfall
         # A partition may be unable to raise R, as when its primaries share a machine.
         coverage = replace(coverage, doubtful=doubtful)
-        preferences = map(coverage.preference_list, range(self._view.ring.partitions))
-        distinct = {(one.primaries, one.sets): one for one in preferences}
         return not any(
             first_unmet_requirement(coverage.requirements_for(one), set(one.primaries) - doubtful)
-            for one in distinct.values()
+            for one, _ in coverage.partition_groups()
         )
 
     def _is_tolerable(self, doubtful: Set[NodeId]) -> bool:
