@@ -32,6 +32,8 @@ from tests.support.processes import free_base_port
 
 ROUND_S = 0.1
 
+IDLE_CORES = 0.05
+
 SETTLE_S = 0.01
 """The time for the slowest replica to finish its work after the last reply."""
 
@@ -66,6 +68,15 @@ def _children_cpu_s():
     return usage.ru_utime + usage.ru_stime
 
 
+def _wait_until_idle(pids):
+    """Wait for the background work of earlier rows, such as the collection of tombstones."""
+    for _ in range(50):
+        before_s = _processes_cpu_s(pids)
+        time.sleep(ROUND_S)
+        if _processes_cpu_s(pids) - before_s < IDLE_CORES * ROUND_S:
+            return
+
+
 def _round_ms(work, pids, client_cpu_s):
     nodes_before_s = _processes_cpu_s(pids)
     client_before_s = client_cpu_s()
@@ -85,6 +96,7 @@ def _compare(interface, size, rows, pids, client_cpu_s, options):
     @cache
     def cost_ms(name):
         work, _ = rows[name]
+        _wait_until_idle(pids)
         work()
         return min(_round_ms(work, pids, client_cpu_s) for _ in range(options.rounds))
 
