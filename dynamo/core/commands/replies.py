@@ -113,7 +113,10 @@ def encode(reply: Reply, protocol: int) -> Iterator[list[bytes]]:
     is_lazy = type(reply) is LazyArray
     for element in _begin(reply, protocol, pieces):
         if type(element) is bytes and len(pieces) < _PIECES_MAX and not is_lazy:
-            _begin(element, protocol, pieces)
+            if (size_bytes := len(element)) <= _COPIED_BYTES_MAX:  # saves a call per member
+                pieces.append(b"$%d\r\n%b\r\n" % (size_bytes, element))
+            else:
+                _begin(element, protocol, pieces)
             continue
         if pieces:
             yield pieces

@@ -90,7 +90,14 @@ def as_json_value(value: Shown) -> object:
     if isinstance(value, list):
         return [member.decode("utf-8", "backslashreplace") for member in value]
     if isinstance(value, dict):
-        return {as_json_value(name): as_json_value(field) for name, field in value.items()}
+        return {
+            name.decode("utf-8", "backslashreplace"): (
+                field.decode("utf-8", "backslashreplace")
+                if type(field) is bytes
+                else as_json_value(field)
+            )
+            for name, field in value.items()
+        }
     return value
 
 

@@ -253,12 +253,16 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
                 return (
                     hyperloglog.estimate_cardinality(hyperloglog.union(sketches)) if sketches else 0
                 )
-            case Kind.HASH | Kind.MAP:
+            case Kind.HASH:
+                return {name: self.children[name].text for name in sorted(self.children)}
+            case Kind.MAP:
+                children = self.children
+                # Most fields of a large map are registers, so they skip the cases above.
                 return {
-                    name: self.children[name].visible_value(
-                        map_field_kind(name, kind) or Kind.STRING
-                    )
-                    for name in sorted(self.children)
+                    name: children[name].text
+                    if name.endswith(b"_register")
+                    else children[name].visible_value(map_field_kind(name) or Kind.STRING)
+                    for name in sorted(children)
                 }
         return self.text
 
@@ -303,10 +307,10 @@ class Content(Struct, array_like=True, gc=False):
         return self.root.visible_value(self.kind)
 
 
-def map_field_kind(name: bytes, parent: Kind = Kind.MAP) -> Kind | None:
+def map_field_kind(name: bytes) -> Kind | None:
     """The kind given by the suffix of a map field's name; None if there is no such suffix."""
     stem, _, suffix = name.rpartition(b"_")
-    return FIELD_KINDS.get(suffix) if stem and parent is Kind.MAP else None
+    return FIELD_KINDS.get(suffix) if stem else None
 
 
 def exact_sum_parts(terms: list[float]) -> tuple[float, ...] | None:

@@ -43,7 +43,13 @@ def estimate_cardinality(registers: bytes) -> int:
     empty = registers.count(0)
     if empty == size:
         return 0
-    harmonic = sum(registers.count(rank) / 2**rank for rank in range(1, _RANK_BITS + 2))
+    # Each pass removes one rank. Most registers have a low rank, so the rest shrinks quickly.
+    harmonic = 0.0
+    rest = registers.translate(None, b"\0")
+    for rank in range(1, _RANK_BITS + 2):
+        higher = rest.translate(None, bytes([rank]))
+        harmonic += (len(rest) - len(higher)) / 2**rank
+        rest = higher
     return round(size**2 / (2 * math.log(2)) / (size * _sigma(empty / size) + harmonic or 1))
 
 

@@ -13,7 +13,7 @@ from dynamo.core.chunks import workspace
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes.members import chunked
 from dynamo.core.datatypes.members import selector as selecting
-from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version, pack
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
@@ -124,3 +124,17 @@ async def test_concurrent_large_reads_are_limited(monkeypatch):
             *(at.api.objects.get(KEY, NO_OPTIONS, RequestScope(5)) for _ in range(6))
         )
         assert ({len(view.content.value) for view in views}, max(counts)) == ({100}, 2)
+
+
+async def test_read_of_several_time_slices_selects_each_member_once(monkeypatch):
+    selected = []
+
+    def record(member):
+        selected.append(member[0].decode())
+        return pack(member)
+
+    async with front_end() as at:
+        await at.client.ask("SADD", "k", *NAMES)
+        monkeypatch.setattr(selecting, "pack", record)
+        assert sorted(await at.client.ask("SMEMBERS", "k")) == [*map(str.encode, NAMES)]
+    assert sorted(selected) == NAMES

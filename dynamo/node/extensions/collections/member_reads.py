@@ -73,6 +73,8 @@ class _QueryRun:
         now_ms: Callable[[], int],
     ) -> None:
         self.workspace = workspace
+        self.state = state
+        self.queries = queries
         self._join: Callable[[], Content | None] | None
         self._join = partial(content_at_current_time, decoded_siblings_of(state), now_ms, workspace)
         self._content: Content | None = None
@@ -137,6 +139,8 @@ class CollectionMemberReader(Part):
         self._workspaces = workspaces
         self._large = asyncio.Semaphore(LARGE_AT_ONCE_MAX)
         self._turn_steps = 0
+        self._paused: tuple[AnyKeyRequest, _QueryRun] | None = None
+        """The latest read that outlasted its first time slice, for `answer` to continue."""
 
     def handlers(self) -> Handlers:
         return {SelectMembers: self._select}
@@ -156,10 +160,11 @@ class CollectionMemberReader(Part):
         if root_chunk_ids_in_siblings(state):
             key = key_request.encoded
             queries = key_request.queries
+            now_ms = self._time.synchronised_now_ms
             # Ignore errors here: the slow path (`answer`) repeats the read and handles them.
             with suppress(DynamoError, PageMiss):
                 key_request.query_results = self._steps.run_without_restart(
-                    partial(self._at_once, key, state, queries, self._time.synchronised_now_ms)
+                    partial(self._at_once, key, state, queries, now_ms, key_request)
                 )
             if key_request.query_results is None:
                 return FallbackReason.CHUNKS
@@ -202,7 +207,12 @@ class CollectionMemberReader(Part):
         return is_behind and store.engine.size.room_bytes < IN_MEMORY_CHUNK_BYTES_MAX
 
     def _at_once(
-        self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
+        self,
+        key: bytes,
+        state: Siblings,
+        queries: Sequence[MemberQuery],
+        now_ms: Callable[[], int],
+        key_request: AnyKeyRequest | None = None,
     ) -> ReadResult | None:
         """Answer member queries without waiting; None if this loop iteration's budget is spent."""
         workspace = self._workspaces.workspace_for_read(key)
@@ -211,15 +221,31 @@ class CollectionMemberReader(Part):
             return None
         if not self._turn_steps:
             self._ctx.loop.call_soon(self._begin_turn)
+        work = _QueryRun(workspace, state, queries, now_ms)
         try:
-            seen = _QueryRun(workspace, state, queries, now_ms).advance()
+            seen = work.advance()
         finally:
             self._turn_steps = workspace.steps + 1
+        if (
+            seen is None
+            and key_request is not None
+            and work.size_bytes <= UNQUEUED_MEMBERS_BYTES_MAX
+        ):
+            self._paused = (key_request, work)
         self._workspaces.record_success(key, workspace)
         return seen
 
     def _begin_turn(self) -> None:
         self._turn_steps = 0
+
+    def _take_paused_run(self, key_request: AnyKeyRequest) -> _QueryRun | None:
+        """The run that `answer_now` began for this request, unless the request has read again."""
+        if self._paused is None or self._paused[0] is not key_request:
+            return None
+        _, work = self._paused
+        self._paused = None
+        is_current = work.state is key_request.state and work.queries is key_request.queries
+        return work if is_current else None
 
     async def _query_in_slices(
         self,
@@ -231,7 +257,7 @@ class CollectionMemberReader(Part):
         ctx = self._ctx
         key = key_request.encoded
         roots = root_chunk_ids_in_siblings(key_request.state)
-        work = None
+        work = self._take_paused_run(key_request)
         is_large = False
         while ctx.loop.time() < key_request.deadline_s:
             work = work or _QueryRun(
