@@ -12,6 +12,9 @@ from collections import defaultdict
 from pathlib import Path
 
 import pytest
+
+# Commands import rich on first use, and that draws a random number, which a simulation forbids.
+import rich.table  # noqa: F401
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 

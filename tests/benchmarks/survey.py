@@ -70,7 +70,7 @@ def _children_cpu_s():
 
 def _wait_until_idle(pids):
     """Wait for the background work of earlier rows, such as the collection of tombstones."""
-    for _ in range(50):
+    for _ in range(10):
         before_s = _processes_cpu_s(pids)
         time.sleep(ROUND_S)
         if _processes_cpu_s(pids) - before_s < IDLE_CORES * ROUND_S:

@@ -59,6 +59,7 @@ def request(link, method, path, body=None):
 
 
 def http_rows(link, data):
+    link.close()  # it reconnects; the node may have closed it as idle
     get, put, post, delete = (partial(request, link, m) for m in ("GET", "PUT", "POST", "DELETE"))
     plain = f"/buckets/{data.bucket}"
     consistent = f"/types/consistent{plain}"
