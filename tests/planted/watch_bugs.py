@@ -11,6 +11,7 @@ from dynamo.core.watches import key_states
 from dynamo.core.watches.interests import Interest
 from dynamo.core.watches.key_states import KeyProgress
 from dynamo.core.watches.pending_changes import PendingChanges
+from dynamo.http.resources import watches
 from dynamo.node.extensions.watches.hint_search import HintSearch
 from dynamo.node.extensions.watches.reporter import ChangeReporter
 from dynamo.node.extensions.watches.subscriber import ChangeSubscriber
@@ -89,11 +90,15 @@ def follows_the_whole_scope():
     return patch.object(Interest, "is_within_bounds", lambda _interest, _key: True)
 
 
-def omits_changes_of_the_first_key():
-    def wrong(is_within_bounds):
-        return lambda interest, key: key != interest.start and is_within_bounds(interest, key)
+def excludes_the_end_of_a_range():
+    def wrong(range_interest):
+        def without_end(*arguments, **bounds):
+            interest = range_interest(*arguments, **bounds)
+            return interest._replace(stop=interest.stop[:-1])
 
-    return replaced(Interest, "is_within_bounds", wrong)
+        return without_end
+
+    return replaced(watches, "range_interest", wrong)
 
 
 def shows_older_states():

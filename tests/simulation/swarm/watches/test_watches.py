@@ -76,7 +76,7 @@ def test_watches_keep_their_guarantees_in_a_random_plan(offset):
     [
         (watch_bugs.shows_older_states, "partition with a backlog", "backwards"),
         (watch_bugs.follows_the_whole_scope, "partition with a backlog", "outside"),
-        (watch_bugs.omits_changes_of_the_first_key, "partition with a backlog", "diverged"),
+        (watch_bugs.excludes_the_end_of_a_range, "partition with a backlog", "diverged"),
         (watch_bugs.has_no_expiry_timer, "expiry and eviction", "diverged"),
         (watch_bugs.ignores_flushes_and_properties, "flush and restore", "diverged"),
         (watch_bugs.does_not_confirm_stand_ins, "only stand-ins", "unconfirmed"),
