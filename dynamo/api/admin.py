@@ -75,7 +75,7 @@ class AdminReports:
     ) -> None:
         self._certificates = certificates
         self._node = node
-        self._actor_names = RecentActorNames()
+        self._actor_names = RecentActorNames(lambda: node.reports.actor_owners())
         self._view = node.view
         self._buckets = buckets
         reports = node.reports
@@ -283,7 +283,7 @@ class AdminReports:
     def named_clock(self, view: ObjectView) -> dict[str, int]:
         """An object's vector clock, with readable names instead of actor ids."""
         clock = view.state.version_vector()
-        names = self._actor_names.names_of(clock, self._node.reports.actor_owners())
+        names = self._actor_names.names_of(clock, self._node.view.facts.hash)
         return names.counters_by_name(clock)
 
     def key_clocks_report(self, key: Key, read: ObjectView) -> KeyClocks:

@@ -143,9 +143,9 @@ class ObjectReads:
                 return self._read_large_linearizable(request)
         return request
 
-    async def read_for_watch(
+    def read_for_watch(
         self, key: Key, options: RequestOptions, scope: RequestScope
-    ) -> tuple[bytes, ObjectView]:
+    ) -> Work[tuple[bytes, ObjectView]]:
         """Read an object without counting a hit, a miss or a latency. Also returns its encoded key.
 
         The members of a large collection are not read.
@@ -159,7 +159,7 @@ class ObjectReads:
         async def make_result_in_steps(request: KeyRequest[Any]) -> tuple[bytes, ObjectView]:
             return make_result(request, await self._read_uncounted(request))
 
-        return await self.read(
+        return self.read(
             key,
             options,
             scope,

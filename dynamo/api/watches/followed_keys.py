@@ -319,7 +319,7 @@ class KeyFollower:
         if self._may_fetch_large_value(key, followed):
             read = await self._objects.read_outline_for_watch(followed.name, options, scope)
         generation, view = read or await self._objects.read_for_watch(followed.name, options, scope)
-        size_bytes = sum(value_bytes(value) for _, value in view.values)
+        size_bytes = sum([value_bytes(value) for _, value in view.values])
         followed.is_large = size_bytes > EVENT_BYTES_MAX if view.exists else None
         return generation, view
 
@@ -331,7 +331,10 @@ class KeyFollower:
 
     def _is_primary(self, key: bytes, bucket: Bucket) -> bool:
         view = self._view
-        return view.me in view.preference_list(key, self._properties(*bucket).n_val).primaries
+        n_val = self._properties(*bucket).n_val
+        if len(view.ring.nodes) <= n_val:
+            return view.me in view.ring.nodes
+        return view.me in view.preference_list(key, n_val).primaries
 
     def _take_watches(self, followed: FollowedKey, *, is_changed: bool) -> Iterable[Watch]:
         """The watches that may need an event."""
@@ -416,7 +419,6 @@ class KeyFollower:
         is_confirmed: bool,
     ) -> None:
         """`needed_count` is the number of primaries without which another read is useless."""
-        now_s = self._loop.time()
         urgency = followed.next_urgency
         followed.next_urgency = None
         slow_retry_s = max(SLOW_RETRY_S, len(self._unsettled) / SLOW_RETRIES_PER_S_MAX)
@@ -432,7 +434,7 @@ class KeyFollower:
         if retry_s is not None:
             self._unsettled[key] = None
             if not (followed.progress.is_slow and self._awaits_return(key, needed_count)):
-                due_s = max(now_s + retry_s, followed.rest_until_s)
+                due_s = max(self._loop.time() + retry_s, followed.rest_until_s)
                 retry_urgency = Urgency.CHANGE if is_new_report else Urgency.CHECK
                 self._read_at(key, followed, due_s, retry_urgency)
         elif followed.is_deleted:

@@ -58,15 +58,19 @@ class ReadQueue:
 
     def add(self, bucket: Bucket, key: bytes, urgency: Urgency) -> None:
         """Queue a key, unless it is already queued with at least this urgency."""
-        if self._urgencies.get(key, len(_URGENCIES)) <= urgency:
-            return
-        self.discard(bucket, key)
+        if key in self._urgencies:
+            if self._urgencies[key] <= urgency:
+                return
+            self.discard(bucket, key)
         self._enqueue(bucket, key, urgency)
         self._start_soon()
 
     def _enqueue(self, bucket: Bucket, key: bytes, urgency: Urgency) -> None:
         self._urgencies[key] = urgency
-        self._waiting[urgency].setdefault(bucket, OrderedDict())[key] = None
+        waiting = self._waiting[urgency]
+        if bucket not in waiting:
+            waiting[bucket] = OrderedDict()
+        waiting[bucket][key] = None
 
     def discard(self, bucket: Bucket, key: bytes) -> None:
         """Remove a key from the queue, if it is there."""

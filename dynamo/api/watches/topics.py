@@ -86,13 +86,6 @@ class _EarlyReports:
         self.watch_count = 0
 
 
-def _add_to_topic(topic: _Topic, key: bytes, sign: int, *, is_counted: bool) -> None:
-    if is_counted:
-        topic.counted += sign
-    else:
-        topic.deleted_bytes += sign * (_DELETED_KEY_BYTES + 2 * len(key))
-
-
 class WatchTopics:
     """Attaches watches to keys. Keys are encoded, and have no generation tag.
 
@@ -241,10 +234,8 @@ class WatchTopics:
             followed = self.follower.keys[key] = FollowedKey(key)
         followed.watch_groups.append(topic.watches)
         followed.is_unshown |= bool(topic.watches)
-        self._add_to_totals(topic, -1)
         topic.keys[key] = None
-        _add_to_topic(topic, key, 1, is_counted=followed.is_counted)
-        self._add_to_totals(topic, 1)
+        self._account_for(topic, key, 1, is_counted=followed.is_counted)
         return followed
 
     def _exclude(self, topic: _Topic, key: bytes) -> None:
@@ -252,10 +243,8 @@ class WatchTopics:
         groups = followed.watch_groups
         followed.watch_groups = [group for group in groups if group is not topic.watches]
         followed.is_named &= topic.interest.is_range
-        self._add_to_totals(topic, -1)
         del topic.keys[key]
-        _add_to_topic(topic, key, -1, is_counted=followed.is_counted)
-        self._add_to_totals(topic, 1)
+        self._account_for(topic, key, -1, is_counted=followed.is_counted)
         if not followed.watch_groups:
             self._set_counted(key, (), is_counted=False)
             self.follower.drop(key)
@@ -270,7 +259,8 @@ class WatchTopics:
         followed = self._include(topic, key)
         self.follower.request_read(key, urgency)
         if followed.is_counted or urgency is Urgency.NEWCOMER:
-            self._count_within_limits(key)
+            is_shared = len(followed.watch_groups) > 1
+            self._count_within_limits(key, self._topics_with(key) if is_shared else [topic])
         self._limit_deleted_keys()
 
     def _on_read(self, key: bytes, exists: bool) -> None:
@@ -278,7 +268,7 @@ class WatchTopics:
         if followed.is_named or followed.is_counted == exists:
             return
         if exists:
-            self._count_within_limits(key)
+            self._count_within_limits(key, self._topics_with(key))
         else:
             self._set_counted(key, self._topics_with(key), is_counted=False)
             self._limit_deleted_keys()
@@ -288,6 +278,16 @@ class WatchTopics:
     def _add_to_totals(self, topic: _Topic, sign: int) -> None:
         self.shown_count += sign * topic.counted * len(topic.watches)
         self.deleted_bytes += sign * topic.all_deleted_bytes
+
+    def _account_for(self, topic: _Topic, key: bytes, sign: int, *, is_counted: bool) -> None:
+        """Add one key to the totals of a topic and of the node, or subtract it."""
+        if is_counted:
+            topic.counted += sign
+            self.shown_count += sign * len(topic.watches)
+        else:
+            size_bytes = _DELETED_KEY_BYTES + 2 * len(key)
+            topic.deleted_bytes += sign * size_bytes
+            self.deleted_bytes += sign * (size_bytes + _SHOWN_KEY_BYTES * len(topic.watches))
 
     def _set_counted(self, key: bytes, topics: Iterable[_Topic], *, is_counted: bool) -> None:
         """`topics` are those that have the key."""
@@ -299,15 +299,12 @@ class WatchTopics:
         self.counted += sign
         self.names_bytes += sign * len(key)
         for topic in topics:
-            self._add_to_totals(topic, -1)
-            _add_to_topic(topic, key, -1, is_counted=not is_counted)
-            _add_to_topic(topic, key, 1, is_counted=is_counted)
-            self._add_to_totals(topic, 1)
+            self._account_for(topic, key, -1, is_counted=not is_counted)
+            self._account_for(topic, key, 1, is_counted=is_counted)
 
-    def _count_within_limits(self, key: bytes) -> None:
+    def _count_within_limits(self, key: bytes, topics: Collection[_Topic]) -> None:
         """Count a key, and end the watches of each range that then exceeds a limit."""
         node_error = self.limit_error(0)
-        topics = self._topics_with(key)
         self._set_counted(key, topics, is_counted=True)
         for topic in topics:
             if topic.counted > limits.RANGE_KEYS_MAX:

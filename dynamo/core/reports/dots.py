@@ -1,7 +1,7 @@
 """Shows dots and vector clocks with node names in place of actor ids (`versioning/actors.py`)."""
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -77,20 +77,21 @@ class ActorOwners:
 class RecentActorNames:
     """Remembers the names of recent clocks, since neighbouring keys mostly have the same actors."""
 
-    def __init__(self) -> None:
-        self._origins: ActorOwners | None = None
+    def __init__(self, read_origins: Callable[[], ActorOwners]) -> None:
+        self._read_origins = read_origins
+        self._facts_hash = b""
         self._names: dict[tuple[Actor, ...], ActorNames] = {}
 
-    def names_of(self, clock: Context, origins: ActorOwners) -> "ActorNames":
-        """The names of a clock's actors."""
+    def names_of(self, clock: Context, facts_hash: bytes) -> "ActorNames":
+        """The names of a clock's actors. `facts_hash` changes with the members and regions."""
         if len(clock) > _RECENT_ACTORS_MAX:
-            return ActorNames(clock, origins)
-        if origins != self._origins or len(self._names) >= _RECENT_CLOCKS_MAX:
-            self._origins = origins
+            return ActorNames(clock, self._read_origins())
+        if facts_hash != self._facts_hash or len(self._names) >= _RECENT_CLOCKS_MAX:
+            self._facts_hash = facts_hash
             self._names.clear()
         actors = tuple(clock)
         if actors not in self._names:
-            self._names[actors] = ActorNames(actors, origins)
+            self._names[actors] = ActorNames(actors, self._read_origins())
         return self._names[actors]
 
 

@@ -73,9 +73,9 @@ def key_state_of(view: ObjectView, generation: bytes, *, is_consistent: bool) ->
     clock = None if is_consistent else view.state.clock()
     if not view.exists:
         return KeyState(generation, clock, None, view.is_from_stand_ins)
-    shown = tuple((dot, value.expires_at_ms) for dot, value in view.values)
+    shown = tuple([(dot, value.expires_at_ms) for dot, value in view.values])
     seen = None if clock is None else frozenset(clock.entries.items())
-    appearance = generation, shown, seen, _unexpired_content(view)
+    appearance = generation, shown, seen, _unexpired_content(view) if view.now_ms else None
     return KeyState(generation, clock, appearance, view.is_from_stand_ins)
 
 
