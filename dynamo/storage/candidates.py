@@ -58,7 +58,7 @@ def find_candidates(
 
     Args:
         engine: the storage engine.
-        dead: the objects that a query of keys skips. Spans may be added between candidates.
+        dead: the objects or index entries to skip. Spans may be added between candidates.
         query: the range to search.
         partitions: where to look for keys.
         expected: about how many candidates the caller will take.
@@ -69,7 +69,7 @@ def find_candidates(
     if query.field != KEYS:
         prefix = field_prefix(query.bucket, query.field)
         bounds = _bounds(query, prefix, CUT_BYTES)
-        entries = _scan(engine, Table.TERMS, bounds, query.reverse, expected)
+        entries = _scan(engine, dead, Table.TERMS, bounds, query.reverse, expected)
         return _candidates(engine, query, len(prefix), entries)
     start, stop = _bounds(query, query.bucket, CUT_BYTES - PARTITION_BYTES)
     prefixes = [partition.to_bytes(PARTITION_BYTES) for partition in partitions]
@@ -107,8 +107,7 @@ def _merge_partitions(
     if dead.edges:
         spans = enumerate(map(dead.span_at, firsts))
         rests = {at: _beyond(ranges[at], span, reverse) for at, span in spans if span}
-        seconds = engine.first_keys(Table.OBJECTS, list(rests.values()), reverse=reverse)
-        for at, storage_key in zip(rests, seconds, strict=True):
+        for at, storage_key in _first_keys(engine, rests, reverse).items():
             firsts[at] = storage_key
     heads = [(first[PARTITION_BYTES:], at, first) for at, first in enumerate(firsts) if first]
     heads.sort()
@@ -126,24 +125,33 @@ def _merge_partitions(
                 for _, at, first in heads
             ]
         )
+    # Most partitions contribute at most one key to a small page, so one more seek each is enough.
+    leading = heads[-expected - 1 :] if reverse else heads[: expected + 1]
+    after_firsts = {} if each else {at: range_after(at, first) for _, at, first in leading}
+    seconds = _first_keys(engine, after_firsts, reverse)
     scans: dict[int, Iterator[bytes]] = {}
     while heads:
         _, at, storage_key = heads.pop(-1 if reverse else 0)
         yield storage_key
-        if at not in scans:
-            rest = range_after(at, storage_key)
-            scans[at] = _scan(engine, Table.OBJECTS, rest, reverse, each, dead)
-        if following := next(scans[at], None):
+        following = seconds.pop(at, None)
+        if following is None or dead.span_at(following):
+            if at not in scans:
+                rest = range_after(at, storage_key)
+                scans[at] = _scan(engine, dead, Table.OBJECTS, rest, reverse, each)
+            following = next(scans[at], None)
+        if following:
             insort(heads, (following[PARTITION_BYTES:], at, following))
 
 
+def _first_keys(engine: Engine, ranges: dict[int, _Range], reverse: bool) -> dict[int, bytes]:
+    if not ranges:
+        return {}
+    found = engine.first_keys(Table.OBJECTS, list(ranges.values()), reverse=reverse)
+    return dict(zip(ranges, found, strict=True))
+
+
 def _scan(
-    engine: Engine,
-    table: Table,
-    rest: _Range,
-    reverse: bool,
-    expected: int,
-    dead: DeadSpans | None = None,
+    engine: Engine, dead: DeadSpans, table: Table, rest: _Range, reverse: bool, expected: int
 ) -> Iterator[bytes]:
     """The storage keys of a range that are outside the dead spans, read in growing batches."""
     count = min(expected + 2, _STORAGE_KEYS_AT_ONCE_MAX)
@@ -152,7 +160,7 @@ def _scan(
         for storage_key in storage_keys:
             # A corrupt storage key may be out of order, and must not move the scan.
             is_in_range = rest[0] <= storage_key < rest[1]
-            if dead and is_in_range and (span := dead.span_at(storage_key)):
+            if dead.edges and is_in_range and (span := dead.span_at(storage_key)):
                 rest = _beyond(rest, span, reverse)
                 break
             yield storage_key

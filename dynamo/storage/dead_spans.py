@@ -2,13 +2,15 @@
 
 A queue leaves thousands of tombstones in front of its first live key. The first query that meets
 them reads them, and records each run as a *span* of storage keys. Later queries need one seek for
-each span. The list of tombstones cannot serve instead, since it may name a live object.
+each span. The list of tombstones cannot serve instead, since it may name a live object. An index
+has spans of its own, over the entries of expired objects.
 
 Spans change no answer, because a replica reports nothing for a dead key anyway. The invariant is
-that every durable object within a span is dead:
+that every durable object or index entry within a span belongs to a dead key:
 
 * A span is added in the event loop iteration in which all its objects were read.
 * A stored key is cut out of its span when its commit ends, before the write is acknowledged.
+  Every write stores all index entries of its object again, so this covers those too.
 * All spans are forgotten if the time falls back before an expiry that they rely on.
 """
 
@@ -26,14 +28,16 @@ SPANS_MAX: Final = 16_384
 
 
 class DeadSpans:
-    """Disjoint ranges of storage keys that hold only dead objects. They are kept in memory.
+    """Disjoint ranges of one table that hold only rows of dead keys. They are kept in memory.
 
     Attributes:
+        table: `OBJECTS` or `TERMS`.
         edges: the start and the exclusive stop of each span, in ascending order. A key is within a
             span if an odd number of edges are less than or equal to it.
     """
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, table: Table) -> None:
+        self.table = table
         self.edges: list[bytes] = []
         self._engine = engine
         self._latest_expiry_ms = 0
@@ -85,8 +89,8 @@ class DeadSpans:
             self._forget()
 
     def _is_empty(self, start: bytes, stop: bytes) -> bool:
-        is_in_one_partition = start[:PARTITION_BYTES] == stop[:PARTITION_BYTES]
-        return is_in_one_partition and not self._engine.keys(Table.OBJECTS, start, stop, 1)
+        are_near = start[:PARTITION_BYTES] == stop[:PARTITION_BYTES]
+        return are_near and not self._engine.keys(self.table, start, stop, 1)
 
     def _enforce_limit(self) -> None:
         if len(self.edges) > 2 * SPANS_MAX:

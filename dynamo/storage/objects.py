@@ -140,7 +140,7 @@ class ObjectStore(ObjectReader):
         self.space = FreeSpaceTracker(engine)
         self.chunks = ChunkStore(engine, self._storage_key, self.space)
         self.unverified = UnverifiedKeys(engine, self.is_lost)
-        self.dead_spans = DeadSpans(engine)
+        self.dead_spans = DeadSpans(engine, _TABLE)
         self._derived_tables = [self.chunks, *derived_tables, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
         self.on_stored: Callable[[bytes, bytes], None] | None = None

@@ -21,6 +21,8 @@ import msgspec
 from dynamo.core.encoding.codec import index_entries
 from dynamo.core.ids import generation_prefix
 from dynamo.core.queries.rows import encode_term_prefix
+from dynamo.errors import StorageError
+from dynamo.storage.dead_spans import DeadSpans
 from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import storage_key_of
@@ -47,12 +49,14 @@ class SecondaryIndex:
     Attributes:
         is_complete: whether older objects have their entries too
             (`node/extensions/coverage/index_builder.py`).
+        dead_spans: the runs of entries of expired objects that queries have found.
     """
 
     def __init__(self, engine: Engine) -> None:
         """Raises `StorageError` if the disk cannot be read."""
         self._engine = engine
         self.is_complete = engine.get(Table.META, _COMPLETE_MARK) is not None
+        self.dead_spans = DeadSpans(engine, _TABLE)
         self._is_used = bool(engine.keys(_TABLE, b"", None, 1))
         self._lost: set[bytes] = set()  # the storage keys of objects that were found corrupt
 
@@ -62,13 +66,21 @@ class SecondaryIndex:
         """Append the secondary index updates for these object changes to their batch."""
         if self._is_used and self._engine.steps.may_restart:
             self._require_lists(change.storage_key for change in filter(self._is_unread, changes))
+        stored: list[bytes] = []
         for change in changes:
             if change.is_plain and change.storage_key not in self._lost:
                 continue
             after = index_entries(change.after)
             if after or self._is_used:
-                self._follow(change, after, batch)
-        return None
+                stored += self._follow(change, after, batch)
+        if not stored:
+            return None
+        return lambda: lambda _error: self._exclude_from_spans(stored)
+
+    def _exclude_from_spans(self, storage_keys: Iterable[bytes]) -> None:
+        if self.dead_spans.edges:
+            for storage_key in storage_keys:
+                self.dead_spans.exclude(storage_key)
 
     def _is_unread(self, change: ObjectChange) -> bool:
         """Whether the old state is unknown, so that its index entries must be looked up on disk."""
@@ -76,7 +88,8 @@ class SecondaryIndex:
 
     def _follow(
         self, change: ObjectChange, after: Sequence[tuple[bytes, bytes]], batch: list[Operation]
-    ) -> None:
+    ) -> list[bytes]:
+        """Append the updates for one change, and return the storage keys of the new entries."""
         former: Sequence[bytes] = ()
         if self._is_unread(change):
             # A write leaves surplus entries rather than block the event loop. A dropped object must
@@ -86,8 +99,11 @@ class SecondaryIndex:
                 former = self._listed(change.storage_key)
         elif (before := index_entries(change.before)) and before != after:
             former = _storage_keys(change.key, before)
-        if after or former:
-            self._replace(change.storage_key, former, _storage_keys(change.key, after), batch)
+        if not (after or former):
+            return []
+        storage_keys = _storage_keys(change.key, after)
+        self._replace(change.storage_key, former, storage_keys, batch)
+        return storage_keys
 
     def _replace(
         self,
@@ -174,7 +190,12 @@ class SecondaryIndex:
                 _storage_keys(key, index_entries(state)),
                 batch,
             )
-        self._engine.commit(batch, on_done)
+
+        def ended(error: StorageError | None) -> None:
+            self._exclude_from_spans(operation.key for operation in batch)
+            on_done(error)
+
+        self._engine.commit(batch, ended)
 
     def remove_stale_entries(self, storage_keys: Iterable[bytes]) -> None:
         """Remove index entries that match no object. Their objects must have no pending change.

@@ -38,6 +38,7 @@ from dynamo.rpc.messages.coverage import (
     RowsPage,
 )
 from dynamo.storage.candidates import Candidate, find_candidates
+from dynamo.storage.dead_spans import DeadSpans
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.pages import PAGE_BYTES_MAX
@@ -86,7 +87,7 @@ class LocalRangeQueryHandler(Part):
 
     def _find(self, request: FindRows) -> RowsPage:
         self._check(request)
-        self._objects.dead_spans.check_time(self._now_ms)
+        self._dead_spans(request).check_time(self._now_ms)
         if self._engine.is_cold:
             first = islice(self._candidates(request), request.limit + 1)
             self._objects.fetcher.require_summaries_cached(
@@ -110,14 +111,19 @@ class LocalRangeQueryHandler(Part):
         if request.field != KEYS and not self._terms.is_complete:
             raise NotReady("values written before the upgrade are still being indexed")
 
+    def _dead_spans(self, request: FindRows) -> DeadSpans:
+        return self._objects.dead_spans if request.field == KEYS else self._terms.dead_spans
+
     def _candidates(self, request: FindRows) -> Iterator[Candidate]:
-        dead = self._objects.dead_spans
+        dead = self._dead_spans(request)
         query = _query_of(request)
         return find_candidates(self._engine, dead, query, request.partitions, request.limit)
 
     def _page(self, request: FindRows) -> RowsPage:
         self._cache.drop_unused()
-        dead_runs = DeadRunRecorder(self._engine, self._objects, self._now_ms)
+        dead_runs = DeadRunRecorder(
+            self._engine, self._objects, self._dead_spans(request), _query_of(request), self._now_ms
+        )
         page = _QueryPage(request, self._objects, self._cache, dead_runs)
         until = b""
         previous_stem = b""
@@ -247,10 +253,8 @@ class _QueryPage:
             digest = UNSURE if local_rows is None else local_rows.digest_of(start)
             if digest is not None and query.contains_row(row := start + name):
                 self._digests[row] = digest
-            elif digest is None and query.field == KEYS and candidate.key:
-                self._dead_runs.record_from(
-                    candidate.storage_key, query.bucket, reverse=query.reverse
-                )
+            elif digest is None and candidate.key:
+                self._dead_runs.record_from(candidate.storage_key)
         elif query.field != KEYS and not self._objects.has_pending_change(key):
             self.surplus.append(candidate.storage_key)
 
