@@ -312,6 +312,19 @@ async def test_stalled_link_delivers_all_bytes_after_other_faults_change(
     }
 
 
+async def test_throttled_link_accepts_only_what_socket_buffers_hold(net: Network) -> None:
+    connection = await net.dial(N1, N2)
+    throttle = bandwidth(Stream.UPSTREAM, 50)
+    await net.mesh.apply("slow", same_toxics_on_links("slow", [Link(N1, N2)], [throttle]))
+    sent_mib = 0
+    with suppress(TimeoutError):
+        while sent_mib < 16:  # what the queue of a latency toxic holds
+            await asyncio.wait_for(connection.send(bytes(2**20)), 0.5)
+            sent_mib += 1
+    connection.close()
+    assert sent_mib < 16
+
+
 async def test_stalled_link_heals_promptly_after_clients_disconnect(net: Network) -> None:
     connections = [await net.dial(N1, N2) for _ in range(4)]
     for connection in connections:

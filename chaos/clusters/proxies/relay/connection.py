@@ -18,7 +18,7 @@ from dynamo.core.ids import Address
 
 _CHUNK_BYTES_MAX: Final = 16 * 1024
 _CHUNKS_MAX: Final = 1024
-"""How many chunks are queued in each direction, as in Toxiproxy. A full queue blocks the sender."""
+"""How many chunks a latency toxic queues, as in Toxiproxy. A full queue blocks the sender."""
 
 _CONNECT_S_MAX: Final = 10.0
 _LINGER_NEVER: Final = struct.pack("ii", 1, 0)  # closing such a socket sends a TCP reset
@@ -119,7 +119,11 @@ class _Chunk(NamedTuple):
 
 
 class _Pipe:
-    """One direction of a connection. It reads ahead, so that latency does not limit throughput."""
+    """One direction of a connection.
+
+    Under latency it reads ahead, so that the delay does not limit throughput. Otherwise it queues
+    one chunk, so that the sender feels a slow link as soon as the socket buffers are full.
+    """
 
     def __init__(
         self,
@@ -134,6 +138,7 @@ class _Pipe:
         self._target = target
         self._toxics = toxics
         self._chunks = asyncio.Queue[_Chunk](_CHUNKS_MAX)
+        self._has_taken_chunk = asyncio.Event()
         self._limited_bytes = 0
         self._sent_bytes = sent_bytes
 
@@ -142,6 +147,9 @@ class _Pipe:
         try:
             while content := await self._source.read(_CHUNK_BYTES_MAX):
                 await self._chunks.put(_Chunk(content, time.monotonic()))
+                while not (self._chunks.empty() or self._select(ToxicKind.LATENCY)):
+                    self._has_taken_chunk.clear()
+                    await self._has_taken_chunk.wait()
         except OSError:
             await self._chunks.put(_Chunk(None, time.monotonic()))
         else:
@@ -157,6 +165,7 @@ class _Pipe:
         """
         while not self._target.is_closing():
             content, read_at_s = await self._chunks.get()
+            self._has_taken_chunk.set()
             await self._wait_out_latency(read_at_s)
             for toxic in self._select(ToxicKind.RESET_PEER):
                 await asyncio.sleep(toxic["timeout"] / 1000)
