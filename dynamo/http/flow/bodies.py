@@ -9,6 +9,7 @@ from dynamo.api.client_source import current_client, require_current_client
 from dynamo.api.fairness.waits import wait_of
 from dynamo.api.memory.budget import MemoryBudget
 from dynamo.core.sizes import UNCHARGED_BYTES_MAX
+from dynamo.http.flow.checksums import BodyVerifier, checksums_in
 from dynamo.http.reply import HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 
@@ -34,9 +35,12 @@ class BodyReader:
         self._body_bytes_max = body_bytes_max
 
     def read_if_complete(self, request: HttpRequest) -> bytes | HttpReply | None:
-        """Like `read`, but returns None instead of waiting for the rest of the body."""
+        """Like `read`, but returns None if the body is incomplete, or has checksums to verify."""
         if "Content-Range" in request.headers and not _is_complete(request):
             return _PARTIAL
+        checksums = request.derived[checksums_in]
+        if checksums:  # `_collect` verifies them
+            return text_reply(400, f"{checksums}\n") if isinstance(checksums, str) else None
         if not request.content.is_eof():
             return None
         body = request.content.read_nowait()
@@ -45,7 +49,7 @@ class BodyReader:
     async def read(
         self, request: HttpRequest, *, within_s: float = inf, group: Hashable | None = None
     ) -> bytes | HttpReply:
-        """The whole body, or the answer to a body that is partial, too large, slow or broken.
+        """The whole body, or the answer to a body that is partial, too large, slow or corrupt.
 
         Args:
             request: the request whose body is read.
@@ -98,6 +102,8 @@ class BodyReader:
         body = BytesIO()  # a list would take over 100 bytes for each piece, however short
         size = 0
         reservation = None
+        checksums = request.derived[checksums_in]
+        verifier = BodyVerifier(checksums) if checksums and isinstance(checksums, tuple) else None
         while piece := await request.content.readany():
             size += len(piece)
             if size > self._body_bytes_max:
@@ -118,8 +124,12 @@ class BodyReader:
                         )
                     timeout.reschedule(min(clock_s() + client_left_s, latest_s))
             body.write(piece)
+            if verifier is not None:
+                verifier.add(piece)
         if reservation is not None:
             reservation.end_input()
+        if verifier is not None and (reason := verifier.describe_mismatch()):
+            return text_reply(400, f"{reason}\n")
         return body.getvalue()
 
     def _too_large(self, size: int) -> HttpReply:

@@ -7,11 +7,14 @@ from dynamo.api.client_source import ClientSource
 from dynamo.api.memory.budget import MemoryBudget
 from dynamo.errors import Overloaded
 from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.header_cache import CacheKeyHeaders, HeaderCache
 from dynamo.http.reply import HttpReply
 
 
 class Arriving:
     """A body on its way, and the request it belongs to."""
+
+    derived = HeaderCache(CacheKeyHeaders({}))
 
     def __init__(self, announced):
         self.content = self
