@@ -233,7 +233,8 @@ def precondition_status(headers: Headers, current: ResourceState, *, now_ms: int
     if "If-None-Match" in headers or not current.exists:
         return None  # ETags are exact, so If-None-Match overrides the date (RFC 9110, 13.1.3)
     since_s = parse_http_date_s(headers.get("If-Modified-Since"))
-    if since_s is not None and current.modified_at_ms // 1000 <= since_s <= now_ms // 1000:
+    # The second of the last write may have had earlier writes too (RFC 9110, 8.8.2.2).
+    if since_s is not None and current.modified_at_ms // 1000 < since_s <= now_ms // 1000:
         return NOT_MODIFIED
     return None
 
@@ -288,13 +289,19 @@ def parse_http_date_s(date: str | None) -> int | None:
 # -- ranges --------------------------------------------------------------------------------------
 
 
-def applicable_range_header(headers: Headers, tag: str) -> str | None:
-    """The `Range` header, unless `If-Range` names another version of the value.
+def applicable_range_header(headers: Headers, current: ResourceState) -> str | None:
+    """The `Range` header, unless the client may have the other parts of another version.
 
     `If-Range` must be the ETag of the uncompressed value. A date in it never matches, because two
-    writes can happen in the same second.
+    writes can happen in the same second. Neither can `If-Unmodified-Since` vouch for that second.
     """
-    return headers.get("Range") if headers.get("If-Range", f'"{tag}"') == f'"{tag}"' else None
+    if "Range" not in headers:
+        return None
+    if "If-Range" in headers:
+        return headers["Range"] if headers["If-Range"] == f'"{current.tag}"' else None
+    date_s = parse_http_date_s(headers.get("If-Unmodified-Since"))
+    is_in_doubt = date_s == current.modified_at_ms // 1000 and "If-Match" not in headers
+    return None if is_in_doubt else headers["Range"]
 
 
 def byte_range(range_header: str | None, size: int) -> tuple[int, int] | None:

@@ -320,7 +320,9 @@ _HEADERS: Final = (
         _TAGS,
     ),
     _header_parameter(
-        "If-Modified-Since", "Return the value only if it was modified after this date.", _DATE
+        "If-Modified-Since",
+        "Return the value only if it was modified in or after this second.",
+        _DATE,
     ),
     _header_parameter(
         "If-Unmodified-Since",

@@ -145,7 +145,7 @@ class ObjectReadHandlers:
         ):
             return refusal
         part = byte_range(
-            applicable_range_header(headers, view.as_resource_state().tag), len(value.body)
+            applicable_range_header(headers, view.as_resource_state()), len(value.body)
         )
         if part is None or request.method != "GET":  # `Range` applies only to GET (RFC 9110, 14.2)
             return HttpReply(200, head, value.body)

@@ -9,6 +9,7 @@ from dynamo.http.negotiation import (
     NOT_MODIFIED,
     accepts_charset,
     accepts_gzip,
+    applicable_range_header,
     byte_range,
     choose_media_type,
     has_read_conditions,
@@ -160,7 +161,7 @@ def _date(minutes):
         ({"If-Match": "tag"}, None, None),
         ({"If-Match": "other"}, FAILED, FAILED),
         ({"If-Match": "W/tag"}, FAILED, FAILED),
-        ({"If-Modified-Since": _date(0)}, NOT_MODIFIED, None),
+        ({"If-Modified-Since": _date(0)}, None, None),
         ({"If-Modified-Since": _date(1)}, NOT_MODIFIED, None),
         ({"If-Modified-Since": _date(-1)}, None, None),
         ({"If-Modified-Since": _date(24 * 60)}, None, None),
@@ -168,7 +169,7 @@ def _date(minutes):
         ({"If-Unmodified-Since": _date(0)}, None, None),
         ({"If-Unmodified-Since": _date(-1)}, FAILED, FAILED),
         ({"If-Unmodified-Since": "garbage"}, None, None),
-        ({"If-None-Match": '"other"', "If-Modified-Since": _date(0)}, None, None),
+        ({"If-None-Match": '"other"', "If-Modified-Since": _date(1)}, None, None),
         ({"If-Match": '"other"', "If-None-Match": '"tag"'}, FAILED, FAILED),
     ],
 )
@@ -249,3 +250,16 @@ def test_byte_range(wanted, part):
 def test_byte_range_is_none_for_empty_body():
     assert byte_range("bytes=0-", 0) is None
     assert byte_range("bytes=-5", 0) is None
+
+
+@pytest.mark.parametrize(
+    ("headers", "applies"),
+    [
+        ({"If-Unmodified-Since": _date(0)}, False),
+        ({"If-Unmodified-Since": _date(1)}, True),
+        ({"If-Unmodified-Since": _date(0), "If-Match": '"tag"'}, True),
+        ({"If-Unmodified-Since": _date(0), "If-Range": '"tag"'}, True),
+    ],
+)
+def test_range_is_not_served_on_the_date_of_the_last_write_alone(headers, applies):
+    assert bool(applicable_range_header({"Range": "bytes=1-", **headers}, THERE)) == applies

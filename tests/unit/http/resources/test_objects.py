@@ -481,7 +481,7 @@ async def test_conditional_get(client):
     assert (response.status, response.body) == (304, b"")
     assert response.headers["etag"] == first.headers["etag"]
     assert "x-riak-vclock" not in response.headers
-    assert (await client.get(K, If_Modified_Since=first.headers["last-modified"])).status == 304
+    assert (await client.get(K, If_Modified_Since=first.headers["last-modified"])).status == 200
     assert (await client.get(K, If_Match='"zzz"')).status == 412
     assert (await client.get(K, If_None_Match='"zzz"')).status == 200
     await two_siblings(client)
