@@ -7,6 +7,8 @@ request against that declaration, so that a request is carried out as it was sen
   below list that input as harmless, which means that honouring it could not change the outcome.
 * Any other read is rejected only for a misspelled or misplaced safeguard, because applications send
   cache busters and options that only Riak supports.
+* Tracing parameters and cache busters are harmless everywhere, and so is a misspelling of input
+  that the route could ignore.
 * An unusable value, or two different values of one parameter, is always an error.
 
 Input that is ignored produces a warning. Clients repeat the same headers and queries, so the
@@ -101,10 +103,19 @@ _RIAK_DUPLICATE: Final = ("return_body", "returnbody")
 _OLD_UPDATE: Final = ("sloppy_condition", "with_siblings")
 """Clients of release 0.14.0 send this with each update. It now means `false`."""
 
-_CACHE_BUSTER: Final = re.compile(
-    r"_+|_dc|[0-9.]+|_?(?:cb|v|t|ts|rnd|rand|random|no_?cache|(?:cache[_-]?)?bust(?:er)?)",
-    re.IGNORECASE,
+_CACHE_BUSTER: Final = (
+    r"_+|_dc|[0-9.]+|_*(?:cb|v|t|ts|time|time_?stamp|nonce|rnd|rand|random|no_?cache)"
+    r"|_*(?:cache_?)?bust(?:er)?"
 )
+_TRACING: Final = (
+    r"_*(?:x_?)?(?:(?:b3|amzn|datadog|uber|client)_?)?"
+    r"(?:trace|span|parent|parent_?span|request|req|correlation)_?id"
+    r"|trace_?parent|trace_?state|baggage|b3|sentry_trace|utm_[a-z]+|fbclid|gclid"
+)
+_TRACKING: Final = re.compile(f"{_CACHE_BUSTER}|{_TRACING}", re.IGNORECASE)
+"""Names that libraries and proxies add to any request, with `_` in place of `-`."""
+_WITHOUT_EFFECT: Final = frozenset({"trace", *_RIAK_ONLY})
+"""Even a route that declares these has the same outcome without them."""
 _SMALL_QUORUM: Final = re.compile(r"[0-9]|one|quorum|all")
 _QUORUM_MODES: Final = {"strict": "sloppy_quorum=false", "sloppy": "sloppy_quorum=true"}
 """The commands' names for the quorum modes, and the query that selects each."""
@@ -141,6 +152,10 @@ _INFORMATIONAL: Final = frozenset(
 """Headers that ask for nothing. An application may copy them from a response."""
 _DESCRIBING: Final = frozenset({"link", *_HEADER_FAMILIES})
 
+_COMPRESSION: Final = re.compile(r"\b(?:gzip|deflate|compress|br|zstd)\b", re.IGNORECASE)
+_COMPRESSED_BODY: Final = (
+    "this endpoint does not support a compressed body: send it without Content-Encoding"
+)
 _EXPECTED_DATE: Final = "must be an HTTP date, such as Tue, 02 Oct 2007 07:00:00 GMT"
 _EXPECTED_TAGS: Final = "must be * or a list of ETags in double quotes"
 _CONTEXT_IN_BODY: Final = "send the context in the body's context field"
@@ -189,12 +204,19 @@ class InputChecker:
         self._is_strict = writes or lists
         self._always_exists = always_exists
         self._rejects_body = self._is_strict and not takes_body
+        self._parses_body = takes_body and "Content-Encoding" not in declared
         self._parameters = frozenset(filter(None, map(_QUERY_PARAMETERS.get, declared)))
         headers = (name.lower() for name in declared if name not in _QUERY_PARAMETERS)
         self._headers = {*map(_family_of, headers), _CLIENT_ID}
         self._harmless = _HARMLESS_ON_READS
         if writes:
             self._harmless = _HARMLESS_ON_KEY_WRITES if "w" in declared else _HARMLESS
+        # A misspelling of these is harmless. Short names resemble too many words.
+        self._dispensable = _WITHOUT_EFFECT | {
+            name for name in self._harmless - self._parameters if len(name) > len("pr")
+        }
+        if not self._is_strict:
+            self._dispensable |= {"timeout"}
         self._has_context_field = takes_body and "w" in declared and VCLOCK not in declared
         self._unused_varying = tuple(name for name in _VARYING if name not in self._headers)
         self._header_cache_key = self._check_headers  # binds the method only once
@@ -228,6 +250,8 @@ class InputChecker:
         for name in unused:
             if reason := self._why_unsupported(name, headers):
                 return Findings((), reason)
+        if self._parses_body and _COMPRESSION.search(headers.get("Content-Encoding", "")):
+            return Findings((), _COMPRESSED_BODY)
         if self._writes and (reason := _why_condition_is_unusable(used)):
             return Findings((), reason)
         ignored = map(_ignored_header, unused[:_WARNED_NAMES_MAX])
@@ -248,8 +272,20 @@ class InputChecker:
                 return ""
         elif name in _HEADER_ADVICE and not self._writes:
             return ""  # a header of a response, which cannot restrict a read
+        elif self._stands_for_harmless_input(name):
+            return ""
         advice = self._header_advice(family)
         return f"this endpoint does not support the header {printable_name(name).title()}: {advice}"
+
+    def _stands_for_harmless_input(self, name: str) -> bool:
+        """Whether a read would ignore the header or parameter for which this name stands."""
+        parameter = parameter_meant_by(name)
+        if self._writes or parameter in self._parameters:
+            return False
+        if header := header_meant_by(name):
+            family = _family_of(header.lower())
+            return family not in self._headers and self._is_harmless(family, {})
+        return parameter is not None and (parameter in self._harmless or not self._is_strict)
 
     def _is_harmless(self, name: str, headers: Headers) -> bool:
         """Whether the route may ignore a header that other routes use."""
@@ -308,11 +344,18 @@ class InputChecker:
         if is_known and (name in self._harmless or value == "default"):
             return ""
         has_quorum_value = _SMALL_QUORUM.fullmatch(value) is not None
-        could_be_r = has_quorum_value and len(name) == 1 and name.isalpha()
-        if not (self._writes or could_be_r) and _CACHE_BUSTER.fullmatch(name):
+        could_be_quorum = has_quorum_value and len(name) == 1 and name.isalpha()
+        could_be_quorum = could_be_quorum and not self._parameters.isdisjoint(("r", "w"))
+        if not could_be_quorum and _TRACKING.fullmatch(name.replace("-", "_")):
             return ""
         meant = _meant_parameter(name, self._parameters, has_quorum_value)
         header = header_meant_by(name)
+        if not (is_known or header):
+            resembled = meant or _meant_parameter(name, self._dispensable, False)
+            if resembled in self._dispensable:
+                return ""
+        if header and not meant and self._stands_for_harmless_input(name):
+            return ""
         if not self._is_strict:
             is_typo = meant is not None and (not is_known or name in _SYNONYMS)
             if not (is_typo or (header or "").lower() in self._headers):

@@ -25,7 +25,7 @@ class WarningCode(StrEnum):
         member.description = description
         return member
 
-    UNKNOWN_PARAMETER = "unknown-parameter", "A read ignored a parameter, such as a cache buster."
+    UNKNOWN_PARAMETER = "unknown-parameter", "A parameter was ignored, such as a cache buster."
     IGNORED_PARAMETER = (
         "ignored-parameter",
         "The parameter does not apply to this request, such as `w` on a read or `r` on an"

@@ -25,7 +25,7 @@ JSON = {"Content-Type": "application/json"}
         ("strict=true", "mean sloppy_quorum=false?"),
         ("n=5", "mean n_val?"),
         ("if_match=1", "mean the header If-Match?"),
-        ("_=1700000000", "parameter _:"),
+        ("v=2", "parameter v:"),
         ("a%0D%0Ab%FF", "a%0D%0Ab"),
         pytest.param("&".join(f"x{n}{'y' * 50}" for n in range(100)), "100 unknown", id="many"),
     ],
@@ -74,6 +74,8 @@ async def test_listing_accepts_only_harmless_parameters(client, query, status):
         ("PUT", K, {"If-None-Match": "true"}, "If-None-Match must be"),
         ("PUT", K, {"If-Unmodified-Since": ""}, "HTTP date"),
         ("PUT", K, {"If-Modified-Since": "x"}, "If-Unmodified-Since"),
+        ("POST", "/transactions", {"Content-Encoding": "gzip"}, "without Content-Encoding"),
+        ("POST", "/buckets/b/bulk/put", {"Content-Encoding": "br"}, "without Content-Encoding"),
         ("PUT", K, {"Range": "bytes=0-1"}, "Range"),
         ("PUT", f"{K}/versions", {"X-Riak-Index-f_bin": "a"}, "plain value"),
         ("POST", f"{K}/touch?ttl_s=5", {"X-Riak-Vclock": "a"}, "omit it"),
@@ -87,6 +89,45 @@ async def test_listing_accepts_only_harmless_parameters(client, query, status):
 async def test_ignored_safeguard_is_rejected_with_a_remedy(client, method, path, headers, named):
     response = await client.ask(method, path, {**PLAIN, **headers}, b"")
     assert (response.status, named in response.text) == (400, True)
+
+
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [
+        ("GET", f"{K}?"),
+        ("PUT", f"{K}?"),
+        ("DELETE", f"{K}?"),
+        ("GET", "/buckets/b/keys?keys=true&"),
+    ],
+)
+async def test_tracing_parameters_and_cache_busters_are_accepted_everywhere(client, method, path):
+    names = (
+        "_ cb t ts timestamp nonce cacheBuster traceId trace_id traceparent spanId request_id"
+        " X-Request-Id correlationId utm_source tracer"
+    )
+    for name in names.split():
+        await client.put(K)
+        response = await client.ask(method, f"{path}{name}=1798767600000", PLAIN, b"")
+        assert response.status < 300, name
+        assert name in response.headers["x-dynamo-warning"]
+
+
+@pytest.mark.parametrize(
+    ("path", "headers"),
+    [
+        (K, {"X-Idempotency-Key": "1"}),
+        (K, {"X-TTL": "5"}),
+        (f"{K}?timeout_ms=500", {}),
+        ("/buckets/b/keys?keys=true", {"X-Idempotency-Key": "1"}),
+        ("/buckets/b/keys?keys=true&return_body=true", {}),
+        ("/buckets/b/keys?keys=true&idempotency_key=1", {}),
+        ("/buckets/b/keys?keys=true&v=2", {}),
+    ],
+)
+async def test_read_accepts_a_near_miss_of_input_that_it_would_ignore(client, path, headers):
+    await client.put(K)
+    response = await client.ask("GET", path, headers, b"")
+    assert (response.status, "x-dynamo-warning" in response.headers) == (200, True)
 
 
 async def test_delete_with_a_chunked_body_is_rejected_unless_it_is_empty(client):
@@ -130,7 +171,7 @@ async def test_headers_that_clients_and_proxies_always_send_get_no_warning(clien
         "X-Riak-ClientId X-Request-Id X-Forwarded-For X-Forwarded-Prefix Forwarded Via TE DNT"
         " Traceparent Tracestate Baggage B3 X-B3-TraceId X-Amzn-Trace-Id X-Envoy-Attempt-Count"
         " X-Session X-Session-Id X-Context X-Timeout X-Real-IP CF-Ray L5d-Dst-Override Priority"
-        " Cache-Control Pragma Cookie Date Accept-Language Content-Language Content-MD5 Keep-Alive"
+        " Cache-Control Pragma Cookie Date Accept-Language Content-Language Keep-Alive"
     )
     response = await client.ask("PUT", K, PLAIN | dict.fromkeys(names.split(), "1"), b"x")
     assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)

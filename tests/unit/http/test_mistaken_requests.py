@@ -32,6 +32,9 @@ NOT_SAFEGUARDS = {
 }
 """Ignoring one of these changes neither the data nor a result, or makes the request fail anyway."""
 
+WITHOUT_EFFECT = {"trace", "asis", "sync_on_write"}
+"""These affect only diagnostics, or nothing, so a misspelling produces only a warning."""
+
 BODIES = {
     ("PUT", f"{KEY}/versions"): {"value": "x", "context": "", "ttl_s": 5, "meta": {}},
     ("DELETE", f"{KEY}/versions"): {"context": ""},
@@ -95,7 +98,7 @@ def mistakes_in_route(route, rng: random.Random) -> Iterator[Mistake]:
 
     for name in [*declared, DEADLINE] if route.writes else declared:
         value = value_for(name)
-        if name.islower():
+        if name.islower() and name not in WITHOUT_EFFECT:
             yield in_query(misspell(name, rng), value)
         if name in NOT_SAFEGUARDS:
             continue
