@@ -6,6 +6,8 @@ At a size of N, collections and bulk requests have N items of about 100 bytes, a
 document of N such items. A transaction has a tenth as many keys, but at least two. Requests go to
 one of three nodes, one at a time. HTTP and Redis rows count the nodes, and the other rows also
 count the client. Each figure is the least of all rounds. Requires Linux and Node.js.
+
+Background work from earlier rows can inflate a figure, so confirm an outlier with `--only`.
 """
 
 import argparse
