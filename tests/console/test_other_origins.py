@@ -55,7 +55,8 @@ async def test_examples_run_only_from_allowed_origin(browser, tmp_path):
         for line in [*shown.splitlines(), "hello"]:
             assert await printed.get() == line
         messages = client.bucket("messages", codec=JSON)
-        await messages.put("lobby/1", {"1": "hi"})
+        await messages.put("lobby/1", {"1": "older than the watched range"})
+        await messages.put("lobby/9", {"1": "hi"})
         assert await printed.get() == "hi"
-        await messages.delete("lobby/1")
-        assert await printed.get() == "lobby/1 was deleted"
+        await messages.delete("lobby/9")
+        assert await printed.get() == "lobby/9 was deleted"
