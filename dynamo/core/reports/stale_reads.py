@@ -16,8 +16,6 @@ from dynamo.core.reports.wording import list_nodes
 class StaleReads(Struct, frozen=True, kw_only=True):
     """Whether the pending hints can cause stale reads of keys.
 
-    Listings, counts and queries can always be stale while hints are pending.
-
     Attributes:
         possible: False if every node reports that its hints are delivered before their keys are
             read. Null if no obstacle was found, but some nodes did not report, or hints are
@@ -66,7 +64,7 @@ _CANNOT_STORE: Final = _Obstacle("{targets} cannot store them", "Check the disk 
 
 _PROTECTED: Final = (
     "Pending hints do not cause stale reads while the nodes are healthy, because a key's hints are"
-    " delivered before it is read. Listings, counts and queries can still be stale."
+    " delivered before it is read."
 )
 
 

@@ -23,10 +23,10 @@ def test_nothing_is_claimed_without_pending_hints():
     assert judge_stale_reads({"n1": [], "n2": for_n3("unconfirmed", 0), "n3": None}) is None
 
 
-def test_active_early_delivery_protects_keys_but_not_listings():
+def test_active_early_delivery_protects_reads():
     judged = judge_stale_reads({"n1": for_n3("active"), "n3": []})
     assert (judged.possible, judged.to_do) == (False, "")
-    assert "Listings" in judged.sentence
+    assert "do not cause stale reads" in judged.sentence
 
 
 @pytest.mark.parametrize("state", sorted({*EarlyDelivery} - {EarlyDelivery.ACTIVE}))
