@@ -161,7 +161,7 @@ async def test_overview_lists_hidden_writes_and_escapes_keys(tab, client):
         for bucket in ("carts", "closed")
     ]
     report = add_up_hidden_writes({"n1": counts}, health["at_ms"])
-    report = report.with_permitted_keys(lambda bucket: bucket.bucket == b"carts")
+    report = report.with_permitted_names(lambda _: True, lambda bucket: bucket.bucket == b"carts")
     await tab.can("/admin/health", health)
     await tab.can("/admin/hidden-writes", to_builtins(report))
     await tab.open("overview")

@@ -66,30 +66,38 @@ class HiddenWrites(Struct, frozen=True, kw_only=True):
 
     Attributes:
         buckets: The buckets with hidden writes in the last 24 hours, highest count first.
+        withheld_writes: The number of hidden writes in the buckets that are omitted, because the
+            caller is not permitted to list them or their keys.
         sentence: A summary of the first few buckets, or empty if there are none.
         to_do: The recommended actions, or empty if no bucket is affected.
         silent: The nodes that did not respond.
     """
 
     buckets: Sequence[BucketHiddenWrites] = ()
+    withheld_writes: int = 0
     sentence: str = ""
     to_do: str = ""
     silent: Sequence[NodeId] = ()
 
-    def with_permitted_keys(self, may_list: Callable[[Bucket], bool]) -> "HiddenWrites":
-        """This report with only the keys of the buckets that the caller `may_list`."""
-
-        def is_listable(bucket: BucketHiddenWrites) -> bool:
-            names = bucket.bucket_type, bucket.bucket
-            try:
-                return may_list(Bucket(*(name.encode(errors="surrogateescape") for name in names)))
-            except UnicodeError:  # a peer may send any text
-                return False
-
-        buckets = [
-            bucket if is_listable(bucket) else replace(bucket, key=None) for bucket in self.buckets
+    def with_permitted_names(
+        self, may_see: Callable[[Bucket], bool], may_list: Callable[[Bucket], bool]
+    ) -> "HiddenWrites":
+        """This report with the buckets that the caller `may_see`, and the keys it `may_list`."""
+        shown = [
+            bucket if _is_permitted(bucket, may_list) else replace(bucket, key=None)
+            for bucket in self.buckets
+            if _is_permitted(bucket, may_see)
         ]
-        return describe_hidden_writes(buckets, self.silent)
+        withheld = sum(one.writes for one in self.buckets) - sum(one.writes for one in shown)
+        return describe_hidden_writes(shown, self.silent, withheld)
+
+
+def _is_permitted(bucket: BucketHiddenWrites, permits: Callable[[Bucket], bool]) -> bool:
+    names = bucket.bucket_type, bucket.bucket
+    try:
+        return permits(Bucket(*(name.encode(errors="surrogateescape") for name in names)))
+    except UnicodeError:  # a peer may send any text
+        return False
 
 
 def add_up_hidden_writes(
@@ -115,17 +123,25 @@ def add_up_hidden_writes(
 
 
 def describe_hidden_writes(
-    buckets: Sequence[BucketHiddenWrites], silent: Sequence[NodeId]
+    buckets: Sequence[BucketHiddenWrites], silent: Sequence[NodeId], withheld_writes: int = 0
 ) -> HiddenWrites:
     """Build the report for these buckets, with a summary sentence and the remedies."""
-    if not buckets:
+    if not (buckets or withheld_writes):
         return HiddenWrites(silent=silent)
     clauses = list(map(_describe_bucket, buckets[:_NAMED_MAX]))
     if others := buckets[_NAMED_MAX:]:
         writes = sum(bucket.writes for bucket in others)
         clauses.append(f"{writes:,} in {pluralize(len(others), 'other bucket')}")
+    if withheld_writes:
+        clauses.append(f"{withheld_writes:,} in buckets that you are not permitted to list")
     sentence = f"Concurrent writes were stored, but are hidden: {'; '.join(clauses)}."
-    return HiddenWrites(buckets=buckets, sentence=sentence, to_do=_REMEDIES, silent=silent)
+    return HiddenWrites(
+        buckets=buckets,
+        withheld_writes=withheld_writes,
+        sentence=sentence,
+        to_do=_REMEDIES,
+        silent=silent,
+    )
 
 
 def _describe_bucket(bucket: BucketHiddenWrites) -> str:

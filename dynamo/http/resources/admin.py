@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from urllib.parse import parse_qs
 
 from dynamo.api.api import Api
@@ -26,6 +27,8 @@ HINTS_WAIT_S_MAX = 3600.0
 DIVERGENCE_TIMEOUT_MS = 60_000
 DIVERGENT_KEYS_DEFAULT = 100
 DIVERGENT_KEYS_MAX = 1000
+
+_SHOWS_BUCKET = (Permission.LIST_BUCKETS, Permission.LIST_KEYS)
 
 _Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply]]
 
@@ -91,27 +94,24 @@ class AdminHandlers:
     async def hidden_writes(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the concurrent writes that buckets without siblings have hidden from readers.
 
-        It has example keys only of the buckets that the caller may list.
+        It names only the buckets and keys that the caller may list.
         """
-        credentials = request.derived[credentials_in]
-        logins = self._api.logins
-
-        def may_list(bucket: Bucket) -> bool:
-            return bool(logins.granted_permissions(credentials, (Permission.LIST_KEYS,), bucket))
-
+        may_see = partial(self._has_any_grant, request, _SHOWS_BUCKET)
+        may_list = partial(self._has_any_grant, request, (Permission.LIST_KEYS,))
         report: HiddenWrites = await self._admin.cluster_reports["hidden-writes"]()
-        return report_reply(report.with_permitted_keys(may_list))
+        return report_reply(report.with_permitted_names(may_see, may_list))
 
     async def bucket_sizes(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the estimated sizes of the buckets that the caller may list."""
-        credentials = request.derived[credentials_in]
-        either = (Permission.LIST_BUCKETS, Permission.LIST_KEYS)
-
-        def may_list(bucket: Bucket) -> bool:
-            return bool(self._api.logins.granted_permissions(credentials, either, bucket))
-
+        may_see = partial(self._has_any_grant, request, _SHOWS_BUCKET)
         report: BucketSizes = await self._admin.cluster_reports["bucket-sizes"]()
-        return report_reply(report.with_permitted_buckets(may_list))
+        return report_reply(report.with_permitted_buckets(may_see))
+
+    def _has_any_grant(
+        self, request: HttpRequest, permissions: tuple[Permission, ...], bucket: Bucket
+    ) -> bool:
+        credentials = request.derived[credentials_in]
+        return bool(self._api.logins.granted_permissions(credentials, permissions, bucket))
 
     async def read_key_clocks(
         self,

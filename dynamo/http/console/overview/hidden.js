@@ -9,14 +9,16 @@ const TITLE = "Hidden writes";
 
 export function hiddenWritesCard(health) {
   if (!health.nodes.some((one) => one.vitals?.hidden_writes)) return null;
-  return card(TITLE, answer("/admin/hidden-writes", { everyS: 5 }), ({ buckets, to_do }) => [
+  return card(TITLE, answer("/admin/hidden-writes", { everyS: 5 }), (report) => [
     heading(TITLE, "These writes were stored, but are hidden by concurrent writes."),
     h(
       "table",
       columns(["Bucket", "Example key", "Most recent (UTC)"], ["Writes"]),
-      h("tbody", buckets.map(row)),
+      h("tbody", report.buckets.map(row)),
     ),
-    h("p.note", prose(to_do)),
+    report.withheld_writes > 0 &&
+      h("p", `${number(report.withheld_writes)} in buckets that you are not permitted to list.`),
+    h("p.note", prose(report.to_do)),
   ]);
 }
 

@@ -36,7 +36,9 @@ def test_summary_is_short_and_printable_for_hostile_names():
 def test_summary_omits_keys_without_list_permission():
     counts = [count("open", "shown"), count("closed", "secret"), count("\ud800", "secret")]
     report = add_up_hidden_writes({"n1": counts}, 0)
-    shown = report.with_permitted_keys(lambda bucket: bucket != (b"default", b"closed"))
+    shown = report.with_permitted_names(
+        lambda _: True, lambda bucket: bucket != (b"default", b"closed")
+    )
     assert "'shown'" in shown.sentence
     assert "'closed'" in shown.sentence
     assert "secret" not in repr(shown)

@@ -1,4 +1,4 @@
-"""Access control for the example key in the hidden writes report."""
+"""Access control for the names in the hidden writes report."""
 
 import json
 
@@ -10,15 +10,16 @@ PATH = "/buckets/b/keys/secret%FF"
 
 
 @pytest.mark.parametrize(
-    ("grants", "is_shown"),
+    ("grants", "shown"),
     [
-        ([], False),
-        ([("riak_kv.list_keys", "default", "other")], False),
-        ([("riak_kv.list_keys", "default", "b")], True),
-        ([("riak_kv.list_keys",)], True),
+        ([], []),
+        ([("riak_kv.list_keys", "default", "other")], []),
+        ([("riak_kv.list_buckets",)], [("b", None, 1)]),
+        ([("riak_kv.list_keys", "default", "b")], [("b", "secret\udcff", 1)]),
+        ([("riak_kv.list_keys",)], [("b", "secret\udcff", 1)]),
     ],
 )
-async def test_example_key_requires_list_keys_grant(grants, is_shown):
+async def test_names_require_a_grant_to_list_them(grants, shown):
     async with front_end() as opened:
         ask = opened.client.ask
         writer = await opened.user(("riak_kv.put",), ("riak_kv.get",), ("riak_core.set_bucket",))
@@ -35,9 +36,10 @@ async def test_example_key_requires_list_keys_grant(grants, is_shown):
         observer = await opened.user(("dynamo.observe",), *grants)
         response = await ask("GET", "/admin/hidden-writes", observer, b"")
         health = await ask("GET", "/admin/health", observer, b"")
-    [bucket] = json.loads(response.body)["buckets"]
-    assert (bucket["bucket"], bucket["writes"]) == ("b", 1)
-    assert bucket["key"] == ("secret\udcff" if is_shown else None)
-    assert (b"secret" in response.body) == is_shown
+    report = json.loads(response.body)
+    assert [(one["bucket"], one["key"], one["writes"]) for one in report["buckets"]] == shown
+    assert report["withheld_writes"] == 1 - len(shown)
+    assert ("'b'" in report["sentence"]) == bool(shown)
+    assert (b"secret" in response.body) == any(key for _, key, _ in shown)
     assert json.loads(health.body)["nodes"][0]["vitals"]["hidden_writes"] == 1
     assert b"secret" not in health.body
