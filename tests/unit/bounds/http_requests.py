@@ -94,7 +94,7 @@ def _with_heads(route, line_bytes, is_new):
             yield f"a long {name}", _request(route, {name: "%ff" * (line_bytes // 3)})
     for name in (*route.parameters, *(_FOR_ALL_ROUTES if route.tag == OBJECTS else ())):
         if name in PARAMETERS and PARAMETERS[name]["in"] == "query":
-            if is_new(name):
+            if is_new(name, route.path.endswith("/watch")):
                 yield f"a long {name}", _request(route, query=f"{name}={'1' * line_bytes}")
                 yield (
                     f"many {name}",

@@ -12,6 +12,8 @@ from operator import length_hint
 from typing import NamedTuple
 
 _PIECE_BYTES = 2**16
+_SYNCED = b'{"synced":'
+"""A watch never ends, so it is measured until it has sent the current keys."""
 
 
 class Cost(NamedTuple):
@@ -30,7 +32,7 @@ async def exchange(port, request, end=None):
     try:
         while piece := await reader.read(_PIECE_BYTES):
             first, last = first or piece[:200], (last + piece)[-200:]
-            if end and last.endswith(end):
+            if (end and last.endswith(end)) or _SYNCED in piece or _SYNCED in last:
                 break
     except ConnectionError:
         pass
