@@ -158,13 +158,16 @@ async def test_overview_lists_hidden_writes_and_escapes_keys(tab, client):
     health["nodes"][0]["vitals"]["hidden_writes"] = 8
     counts = [
         NodeHiddenWrites(name=("default", bucket, "<b>`alice`"), writes=4, age_ms=0)
-        for bucket in ("carts", "closed")
+        for bucket in ("carts", "closed", "secret")
     ]
     report = add_up_hidden_writes({"n1": counts}, health["at_ms"])
-    report = report.with_permitted_names(lambda _: True, lambda bucket: bucket.bucket == b"carts")
+    report = report.with_permitted_names(
+        lambda bucket: bucket.bucket != b"secret", lambda bucket: bucket.bucket == b"carts"
+    )
     await tab.can("/admin/health", health)
     await tab.can("/admin/hidden-writes", to_builtins(report))
     await tab.open("overview")
     await tab.shows("<b>`alice`", "tr:has(th:has-text('carts'))")
     await tab.shows("riak_kv.list_keys", "tr:has(th:has-text('closed'))")
+    await tab.shows("4 in buckets that you are not permitted to list")
     await tab.shows("allow_mult=true")

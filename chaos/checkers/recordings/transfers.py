@@ -11,7 +11,7 @@ TRANSFERS: Final = "transfers"
 """The name of the workloads whose transfers are atomic."""
 
 INDEPENDENT_TRANSFERS: Final = "independent-transfers"
-"""The name of the workload that writes each account by itself, and so promises nothing."""
+"""The name of the workload that writes each account independently, without any guarantee."""
 
 TRANSFER_WORKLOADS: Final = (TRANSFERS, INDEPENDENT_TRANSFERS)
 """Their operations span several keys, so the rules for single keys do not apply to them."""

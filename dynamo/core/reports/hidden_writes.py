@@ -83,13 +83,14 @@ class HiddenWrites(Struct, frozen=True, kw_only=True):
         self, may_see: Callable[[Bucket], bool], may_list: Callable[[Bucket], bool]
     ) -> "HiddenWrites":
         """This report with the buckets that the caller `may_see`, and the keys it `may_list`."""
-        shown = [
+        visible = [
             bucket if _is_permitted(bucket, may_list) else replace(bucket, key=None)
             for bucket in self.buckets
             if _is_permitted(bucket, may_see)
         ]
-        withheld = sum(one.writes for one in self.buckets) - sum(one.writes for one in shown)
-        return describe_hidden_writes(shown, self.silent, withheld)
+        total = sum(bucket.writes for bucket in self.buckets)
+        withheld = total - sum(bucket.writes for bucket in visible)
+        return describe_hidden_writes(visible, self.silent, withheld)
 
 
 def _is_permitted(bucket: BucketHiddenWrites, permits: Callable[[Bucket], bool]) -> bool:
