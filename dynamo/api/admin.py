@@ -33,6 +33,7 @@ from dynamo.core.reports.members import (
     RingTable,
     ring_table_of,
 )
+from dynamo.core.reports.name_filter import NameFilter
 from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.verdict import Health
@@ -101,6 +102,11 @@ class AdminReports:
             "each/hints": partial(ask, "hints", Hints),
             "each/tombstones": partial(ask, "tombstones", Tombstones),
         }
+        self._health_without_names = SingleFlight(
+            partial(reports.health, names_buckets=False),
+            FRESH_S["health"],
+            reports.cluster_state_cache_key,
+        )
         self._shared_health = SingleFlight(
             reports.shared_health, FRESH_S["health"], reports.cluster_state_cache_key
         )
@@ -108,6 +114,12 @@ class AdminReports:
             self.cluster_reports[name] = SingleFlight(
                 self.cluster_reports[name], fresh_s, reports.cluster_state_cache_key
             ).get
+
+    async def cluster_report(self, name: str, names: NameFilter) -> object:
+        """One of the `cluster_reports`, with only the names that its reader may see."""
+        if name == "health" and not names.sees_all_buckets:
+            return await self._health_without_names.get()
+        return names.apply(await self.cluster_reports[name]())
 
     def why_not_ready(self) -> str:
         """Why the node is not ready, or "" if it is.

@@ -112,3 +112,9 @@ class FenceRegistry:
     def _change_fact(self, name: bytes, reason: str) -> Fact:
         fence = Fence(self._fences.get(name, Fence()).version + 1, reason)
         return Fact(name, fence.version.to_bytes(8), msgspec.msgpack.encode(fence))
+
+
+def without_bucket_name(message: str) -> str:
+    """A fence's error message for a reader who may not see the name with which it begins."""
+    _, found, cause = message.rpartition(_FENCED_MESSAGE)
+    return f"A shared bucket {_FENCED_MESSAGE}{cause if found else ''}"

@@ -5,6 +5,7 @@ from hashlib import blake2b
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from dynamo.core.buckets.bucket_changes import bucket_of_fact_name
 from dynamo.core.buckets.bucket_types import decode_type
@@ -28,6 +29,9 @@ _KINDS: Final = {
     facts.REGIONS: "the region configuration changed",
     facts.USER: "a user changed",  # no name, since readers of this report may not list users
 }
+
+_TYPE_CHANGE: Final = "bucket type "
+_PROPERTY_CHANGE: Final = "the properties of bucket "
 
 
 class PeerStatusReport(Struct, frozen=True, kw_only=True):
@@ -95,10 +99,22 @@ def describe_change(fact: facts.Fact) -> str:
             state = "activated or updated" if made.active else "created"
             if made.closing or made.removed:
                 state = "removed" if made.removed else "closed for removal"
-            return f"bucket type {fact.name[1:].decode(errors='replace')} was {state}"
+            return f"{_TYPE_CHANGE}{fact.name[1:].decode(errors='replace')} was {state}"
         case facts.PROPERTIES:
             name = b"/".join(bucket_of_fact_name(fact.name)).removeprefix(
                 DEFAULT_BUCKET_TYPE + b"/"
             )
-            return f"the properties of bucket {name.decode(errors='replace')} changed"
+            return f"{_PROPERTY_CHANGE}{name.decode(errors='replace')} changed"
     return _KINDS.get(kind, "an unrecognized change from a newer release")
+
+
+def without_bucket_names(report: GossipReport) -> GossipReport:
+    """The report for a reader who may not see the names of buckets and bucket types."""
+    changes = [replace(change, text=_without_name(change.text)) for change in report.changes]
+    return replace(report, changes=changes)
+
+
+def _without_name(text: str) -> str:
+    if text.startswith(_TYPE_CHANGE):
+        return f"a bucket type was {text.rpartition(' was ')[2]}"
+    return "the properties of a bucket changed" if text.startswith(_PROPERTY_CHANGE) else text

@@ -5,13 +5,14 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from urllib.parse import parse_qs
 
+from dynamo.api.admin import AdminReports
 from dynamo.api.api import Api
+from dynamo.api.logins import LoginChecker
 from dynamo.api.objects import RequestScope, Trace
 from dynamo.core.datatypes.members.queries import ByName
 from dynamo.core.ids import Bucket, Key, NodeId
-from dynamo.core.reports.bucket_sizes import BucketSizes
 from dynamo.core.reports.fields import encode_report
-from dynamo.core.reports.hidden_writes import HiddenWrites
+from dynamo.core.reports.name_filter import NameFilter
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
@@ -28,28 +29,38 @@ DIVERGENCE_TIMEOUT_MS = 60_000
 DIVERGENT_KEYS_DEFAULT = 100
 DIVERGENT_KEYS_MAX = 1000
 
-_SHOWS_BUCKET = (Permission.LIST_BUCKETS, Permission.LIST_KEYS)
+SHOWS_BUCKET = (Permission.LIST_BUCKETS, Permission.LIST_KEYS)
 
 _Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply]]
 
 
-def report_handler(make: Callable[[], object]) -> _Handler:
-    """A GET handler that sends the report from `make`, which may be sync or async."""
-    return key_report_handler(lambda _: make())
+def name_filter_for(
+    logins: LoginChecker, request: HttpRequest, shows_bucket: tuple[Permission, ...] = SHOWS_BUCKET
+) -> NameFilter:
+    """The filter that leaves in a report only the buckets and keys that the caller may list."""
+
+    def has_any(permissions: tuple[Permission, ...], bucket: Bucket) -> bool:
+        credentials = request.derived[credentials_in]
+        return bool(logins.granted_permissions(credentials, permissions, bucket))
+
+    return NameFilter(partial(has_any, shows_bucket), partial(has_any, (Permission.LIST_KEYS,)))
 
 
 def key_report_handler(make: Callable[[Key], object]) -> _Handler:
     """A GET handler that sends a report about the key in the path."""
 
     async def send(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        report = make(_key(target))
-        return report_reply(await report if isinstance(report, Awaitable) else report)
+        return report_reply(await _awaited(make(_key(target))))
 
     return send
 
 
+async def _awaited(report: object) -> object:
+    return await report if isinstance(report, Awaitable) else report
+
+
 class AdminHandlers:
-    """The `/admin` handlers that need query parameters or headers, unlike plain reports."""
+    """The `/admin` handlers that need query parameters, headers or the caller's grants."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
@@ -91,27 +102,23 @@ class AdminHandlers:
         compare = self._admin.divergence.report
         return report_reply(await compare(keys_max=_keys_max(given), timeout_s=timeout_s))
 
-    async def hidden_writes(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of the concurrent writes that buckets without siblings have hidden from readers.
+    def node_report(self, make: Callable[[AdminReports], object]) -> _Handler:
+        """A GET handler that sends this node's report from `make`, which may be sync or async."""
 
-        It names only the buckets and keys that the caller may list.
-        """
-        may_see = partial(self._has_any_grant, request, _SHOWS_BUCKET)
-        may_list = partial(self._has_any_grant, request, (Permission.LIST_KEYS,))
-        report: HiddenWrites = await self._admin.cluster_reports["hidden-writes"]()
-        return report_reply(report.with_permitted_names(may_see, may_list))
+        async def send(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+            report = await _awaited(make(self._admin))
+            return report_reply(name_filter_for(self._api.logins, request).apply(report))
 
-    async def bucket_sizes(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of the estimated sizes of the buckets that the caller may list."""
-        may_see = partial(self._has_any_grant, request, _SHOWS_BUCKET)
-        report: BucketSizes = await self._admin.cluster_reports["bucket-sizes"]()
-        return report_reply(report.with_permitted_buckets(may_see))
+        return send
 
-    def _has_any_grant(
-        self, request: HttpRequest, permissions: tuple[Permission, ...], bucket: Bucket
-    ) -> bool:
-        credentials = request.derived[credentials_in]
-        return bool(self._api.logins.granted_permissions(credentials, permissions, bucket))
+    def cluster_report(self, name: str) -> _Handler:
+        """A GET handler that sends a report about the whole cluster."""
+
+        async def send(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+            names = name_filter_for(self._api.logins, request)
+            return report_reply(await self._admin.cluster_report(name, names))
+
+        return send
 
     async def read_key_clocks(
         self,

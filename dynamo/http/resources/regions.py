@@ -7,14 +7,12 @@ from dynamo.api.api import Api
 from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card
-from dynamo.core.reports.fields import encode_report
-from dynamo.core.reports.regions import Regions
-from dynamo.core.users.permissions import ANY, Permission
-from dynamo.http.credentials import credentials_in
+from dynamo.core.users.permissions import Permission
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
-from dynamo.http.reply import JSON, VARY, HttpReply
+from dynamo.http.reply import HttpReply
 from dynamo.http.request import HttpRequest
+from dynamo.http.resources.admin import SHOWS_BUCKET, name_filter_for, report_reply
 from dynamo.http.resources.cluster import decode_json_body
 
 _T = TypeVar("_T")
@@ -39,12 +37,9 @@ class RegionHandlers:
         return self._reply(request, await self._regions.status())
 
     def _reply(self, request: HttpRequest, report: object) -> HttpReply:
-        may_list = self._logins.granted_permissions(
-            request.derived[credentials_in], (Permission.LIST_KEYS,), ANY
-        )
-        if isinstance(report, Regions) and not may_list:
-            report = report.without_key_names()
-        return HttpReply(200, JSON + VARY, encode_report(report))
+        # Whoever manages the regions needs the names of the shared buckets.
+        names = name_filter_for(self._logins, request, (*SHOWS_BUCKET, Permission.ADMIN))
+        return report_reply(names.apply(report))
 
     def _post_handler(
         self, kind: type[_T], apply: Callable[[_T], Awaitable[object]]

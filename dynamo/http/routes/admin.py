@@ -20,7 +20,7 @@ from dynamo.http.openapi.answers import (
 )
 from dynamo.http.openapi.parameters import ANY_OBJECT, READING
 from dynamo.http.openapi.parts import Json
-from dynamo.http.resources.admin import key_report_handler, report_handler
+from dynamo.http.resources.admin import key_report_handler
 from dynamo.http.routes.route import HttpRoute, report_responses
 
 _CLUSTER_REPORTS: Final = {
@@ -79,7 +79,7 @@ def _report_routes() -> Iterator[HttpRoute]:
         return HttpRoute(
             "GET",
             f"/admin/{path}",
-            lambda on: report_handler(partial(make, on.reports)),
+            lambda on: on.admin.node_report(make),
             f"read{schema.removesuffix('Table')}",
             description,
             report_responses(schema),
@@ -127,7 +127,7 @@ def _report_routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         "/admin/bucket-sizes",
-        lambda on: on.admin.bucket_sizes,
+        lambda on: on.admin.cluster_report("bucket-sizes"),
         "pollBucketSizes",
         "Estimate the keys and bytes of each bucket. The report includes the buckets for which the"
         " caller has `riak_kv.list_buckets` or `riak_kv.list_keys`, and is cached for a few"
@@ -138,7 +138,7 @@ def _report_routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         "/admin/hidden-writes",
-        lambda on: on.admin.hidden_writes,
+        lambda on: on.admin.cluster_report("hidden-writes"),
         "pollHiddenWrites",
         "Report concurrent writes that an explicit `allow_mult=false` has hidden. The report"
         f" is cached for up to {FRESH_S['hidden-writes']:g} s.",
@@ -161,7 +161,7 @@ def _cluster_report_route(name: str) -> HttpRoute:
     return HttpRoute(
         "GET",
         f"/admin/{name}",
-        lambda on: report_handler(on.reports.cluster_reports[name]),
+        lambda on: on.admin.cluster_report(name),
         f"poll{schema}",
         f"{description}.",
         report_responses(schema),

@@ -20,6 +20,7 @@ from dynamo.core.reports.hidden_writes import HiddenWrites, NodeHiddenWrites, ad
 from dynamo.core.reports.history import History, NodeIntervalStats, history_of
 from dynamo.core.reports.key_copies import CopyExcerpt, KeyCopies, compare_copies
 from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolate_count
+from dynamo.core.reports.name_filter import NameFilter
 from dynamo.core.reports.node_health import (
     ClusterHealthInput,
     LocalHealthReport,
@@ -127,8 +128,11 @@ class ClusterReports(Part):
             type_prefix(DEFAULT_BUCKET_TYPE), self._n_val()
         )
 
-    async def health(self) -> Health:
-        """The cluster's overall health, and the state of each node."""
+    async def health(self, *, names_buckets: bool = True) -> Health:
+        """The cluster's overall health, and the state of each node.
+
+        Without `names_buckets`, the report names only the built-in bucket types.
+        """
         vitals, moving = await asyncio.gather(
             self.report_requests.collect_reports("vitals", LocalHealthReport), self._current_move()
         )
@@ -136,6 +140,10 @@ class ClusterReports(Part):
         counts = fewest_replicas_by_n_val(view.ring, view.n_vals, view.replica_count_overrides)
         programs = self._programs()
         buckets = buckets_in_use(view.properties, vitals.values())
+        if not names_buckets:
+            names = NameFilter(self._is_built_in_type, lambda _: False)
+            buckets = {names.visible_name(bucket): buckets[bucket] for bucket in sorted(buckets)}
+            vitals = {node: report and names.vitals(report) for node, report in vitals.items()}
         situation = ClusterHealthInput(
             me=view.me,
             nodes=self._node_healths(vitals, programs),
@@ -163,6 +171,9 @@ class ClusterReports(Part):
             nodes=situation.nodes,
             moving=moving,
         )
+
+    def _is_built_in_type(self, bucket: Bucket) -> bool:
+        return not bucket.bucket and self._view.properties.is_built_in_type(bucket.bucket_type)
 
     async def shared_health(self) -> Health | None:
         """A large cluster's recent health without the nodes' own reports; None if unavailable."""
