@@ -57,6 +57,11 @@ class RangeQuery(NamedTuple):
             return self._replace(stop=min(self.stop or boundary, boundary))
         return self._replace(start=max(self.start, boundary))
 
+    def narrowed_to(self, start: bytes, stop: bytes) -> "RangeQuery":
+        """The query without the rows below `start` and from `stop` on; b"" sets no limit."""
+        stop = min(self.stop or stop, stop or self.stop)
+        return self._replace(start=max(self.start, start), stop=stop)
+
     def continuation(self, last_row: bytes) -> str:
         """A token with which any node can resume the query after this row."""
         return urlsafe_b64encode(last_row + self._checksum(last_row)).decode()
@@ -117,6 +122,7 @@ class Bounds:
     """Selects keys by their names, or by their terms in an index. None sets no limit.
 
     Attributes:
+        prefix: `start` and `end` can narrow it, and are then still whole keys or terms.
         start, end: both are inclusive, and `start` is the lower one in either direction.
     """
 
@@ -133,13 +139,22 @@ class Bounds:
     def query(self, bucket: Bucket) -> RangeQuery:
         """The ascending query for these bounds. Raises `BadRequest` if they are invalid."""
         field = self._field()
-        if self.prefix is not None:
-            if self.start is not None or self.end is not None:
-                raise BadRequest("prefix cannot be combined with start or end: remove one of them")
-            if field.endswith(b"_int"):
-                raise BadRequest("prefix does not apply to an integer index: use start and end")
-            prefix = self.prefix if field == KEYS else escape_term(self.prefix)
-            return _rows_with_prefix(bucket, field, prefix)
+        if self.prefix is None:
+            return self._between_bounds(bucket, field)
+        if field.endswith(b"_int"):
+            raise BadRequest("prefix does not apply to an integer index: use start and end")
+        bounded = self._between_bounds(bucket, field)
+        prefix = self.prefix if field == KEYS else escape_term(self.prefix)
+        query = _rows_with_prefix(bucket, field, prefix).narrowed_to(bounded.start, bounded.stop)
+        if not query.contains_row(query.start):
+            noun = "key" if field == KEYS else "term"
+            raise BadRequest(
+                f"no {noun} between start and end has this prefix: start and end are whole {noun}s,"
+                " so begin them with the prefix"
+            )
+        return query
+
+    def _between_bounds(self, bucket: Bucket, field: bytes) -> RangeQuery:
         start = b"" if self.start is None else _first_row(field, "start", self.start)
         stop = b""
         if self.end is not None:

@@ -6,7 +6,6 @@ from typing import Generic, NamedTuple, TypeVar
 
 from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.queries.query import Bounds, RangeQuery, prefix_query
-from dynamo.errors import BadRequest
 
 _T = TypeVar("_T")
 
@@ -45,10 +44,8 @@ class Interest(NamedTuple):
     def query(self, bucket: Bucket) -> RangeQuery:
         """The query for the keys of a range."""
         offset = len(encode_bucket(bucket))
-        query = prefix_query(bucket, self.name[offset:]).rest_from(self.start[offset:])
-        if stop := self.stop[offset:]:
-            return query._replace(stop=min(query.stop or stop, stop))
-        return query
+        query = prefix_query(bucket, self.name[offset:])
+        return query.narrowed_to(self.start[offset:], self.stop[offset:])
 
 
 def range_interest(
@@ -63,12 +60,7 @@ def range_interest(
     encoded = bounds.bucket
     first = bounds.start and encoded + bounds.start
     interest = Interest(encoded + prefix, True, first, bounds.stop and encoded + bounds.stop)
-    query = interest.query(bucket)
-    if not query.contains_row(query.start):
-        raise BadRequest(
-            "no key between start and end has this prefix: start and end are whole keys, so begin"
-            " them with the prefix"
-        )
+    query = Bounds(prefix, start, end).query(bucket)
     pairs = zip(query.start, query.stop, strict=False)
     shared = bytes(byte for byte, _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
     return interest._replace(name=encoded + max(prefix, shared, key=len))

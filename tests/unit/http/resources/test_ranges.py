@@ -72,12 +72,18 @@ async def test_page_is_document_of_bulk_get(client, path, query):
         ("prefix=b&max_results=all", ["b"]),
         ("prefix=&max_results=99999", ["abcd"]),
         ("prefix=x", [""]),
+        ("prefix=b&start=a&end=d", ["b"]),
+        ("prefix=b&start=b0", [""]),
+        ("prefix=&start=b&end=c", ["bc"]),
         ("index=%24key&start=d", ["d"]),
         ("index=N_int", ["bcbad"]),
         ("index=n_int&start=-2&end=10&reverse=true&max_results=2", ["ab", "c"]),
         ("index=n_int&end=-2", ["bc"]),
         ("index=t_bin&prefix=x&reverse=true", ["dca"]),
         ("index=t_bin&start=x&end=x", ["a"]),
+        ("index=t_bin&prefix=x&start=xa&reverse=true&max_results=1", ["d", "c"]),
+        ("index=t_bin&prefix=x&end=xa", ["ac"]),
+        ("index=t_bin&prefix=x&start=xa&end=xa", ["c"]),
     ],
 )
 async def test_bounds_direction_and_pages(client, query, pages):
@@ -98,7 +104,7 @@ async def test_binary_bounds_are_percent_encoded(client):
 @pytest.mark.parametrize(
     ("query", "cause"),
     [
-        ("prefix=a&start=a", "prefix cannot be combined"),
+        ("prefix=a&start=b", "no key between start and end has this prefix"),
         ("start=b&end=a&reverse=true", "start is greater than end"),
         ("index=n_int&start=10&end=9", "start is greater than end"),
         ("index=n_int&prefix=1", "integer index"),
