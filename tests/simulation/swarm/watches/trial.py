@@ -193,12 +193,22 @@ class _Trial:
                     self._start_writers(tasks, nodes)
             await fault.end()
         self._open_watches("after")
+        # An increase of `n_val` waits until the older hints are delivered.
+        needs_handoff = planned.event == "n_val" and self._is_handoff_off
+        if needs_handoff:
+            world.switch_repairs({"hinted_handoff": True})
         await self._wait_until_healthy()
+        if needs_handoff:
+            world.switch_repairs({"hinted_handoff": False})
         self._set_reading(is_reading=True)
         await asyncio.sleep(CONVERGED_S)
         if self._plan.has_backlog:
             await self._wait_for_listings_after_backlog()
         await self._check_convergence()
+
+    @property
+    def _is_handoff_off(self):
+        return self._plan.settings.values.get("hinted_handoff") is False
 
     def _open_watches(self, opening):
         if opening not in self._plan.openings:
@@ -308,8 +318,7 @@ class _Trial:
             map(bool, unrepaired.values())
         )
         # Pending hints may hide keys from a listing, and the watch must then say so.
-        is_handoff_off = self._plan.settings.values.get("hinted_handoff") is False
-        has_backlog = (self._plan.has_backlog or is_handoff_off) and self._has_hints()
+        has_backlog = (self._plan.has_backlog or self._is_handoff_off) and self._has_hints()
         for client in clients:
             client.check_heartbeat()
             if client.synced != "complete" and not (client.synced and has_backlog):
