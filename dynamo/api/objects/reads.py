@@ -150,24 +150,24 @@ class ObjectReads:
 
         The members of a large collection are not read.
         """
-
-        def make_result(
-            request: KeyRequest[Any], view: ObjectView | None = None
-        ) -> tuple[bytes, ObjectView]:
-            return request.encoded, self.view_of_finished_read(request, view, is_counted=False)
-
-        async def make_result_in_steps(request: KeyRequest[Any]) -> tuple[bytes, ObjectView]:
-            return make_result(request, await self._read_uncounted(request))
-
         return self.read(
             key,
             options,
             scope,
-            make_result,
-            make_result_in_steps,
+            self._watched_state_of,
+            self._watched_state_in_steps,
             returns_value=False,
             is_timed=False,
         )
+
+    def _watched_state_of(
+        self, request: KeyRequest[Any], view: ObjectView | None = None
+    ) -> tuple[bytes, ObjectView]:
+        return request.encoded, self.view_of_finished_read(request, view, is_counted=False)
+
+    async def _watched_state_in_steps(self, request: KeyRequest[Any]) -> tuple[bytes, ObjectView]:
+        view = await self._read_uncounted(request) if request.size_bytes > VALUE_BYTES else None
+        return self._watched_state_of(request, view)
 
     async def read_outline_for_watch(
         self, key: Key, options: RequestOptions, scope: RequestScope

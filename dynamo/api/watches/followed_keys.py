@@ -9,11 +9,12 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from dynamo.api.buckets import BucketService
+from dynamo.api.keys import Work
 from dynamo.api.objects import ObjectService
 from dynamo.api.watches.read_queue import ReadQueue, Urgency
 from dynamo.api.watches.watch import EventRenderer, Watch
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.ids import Bucket, Key, decode_key
+from dynamo.core.ids import Bucket, Key, check_encoded_key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import value_bytes
 from dynamo.core.versioning.siblings import DottedVersionVector
@@ -81,9 +82,10 @@ class FollowedKey:
         "watch_groups",
     )
 
-    def __init__(self, key: bytes) -> None:
-        self.name: Key = decode_key(key)
-        self.bucket = Bucket(self.name.bucket_type, self.name.bucket)
+    def __init__(self, key: bytes, bucket: Bucket) -> None:
+        _, name_at = check_encoded_key(key)
+        self.name = Key(*bucket, key[name_at:])
+        self.bucket = bucket
         self.watch_groups: list[dict[Watch, None]] = []
         self.newcomers: dict[Watch, None] = {}
         self.is_named = False
@@ -171,7 +173,8 @@ class KeyFollower:
         """Bring one watch up to date with these keys."""
         for key in keys:
             if followed := self.keys.get(key):
-                followed.newcomers[watch] = None
+                if not followed.is_unshown:  # otherwise the next result goes to all watches
+                    followed.newcomers[watch] = None
                 self.request_read(key, Urgency.NEWCOMER)
 
     def check_unsettled(self) -> None:
@@ -293,13 +296,17 @@ class KeyFollower:
         self.read_count += 1
         progress = followed.progress
         reports_before = progress.report_count
-        is_consistent = self._properties(*followed.bucket).consistent
+        properties = self._properties(*followed.bucket)
         scope = RequestScope(timeout_s)
-        generation, view = await self._fetch(key, followed, options, scope)
+        generation, view = await self._fetch(key, followed, properties.n_val, options, scope)
         if not self._view.generations.is_in_current_generation(generation):
             # The bucket was flushed during the read, so the result may be of either generation.
-            generation, view = await self._fetch(key, followed, options, scope)
-        found = key_state_of(view, generation, is_consistent=is_consistent)
+            generation, view = await self._fetch(key, followed, properties.n_val, options, scope)
+        size_bytes = 0
+        for _, value in view.values:
+            size_bytes += value_bytes(value)
+        followed.is_large = size_bytes > EVENT_BYTES_MAX if view.exists else None
+        found = key_state_of(view, generation, is_consistent=properties.consistent)
         # A state that was reported during the read may be newer than what the primaries confirmed.
         is_confirmed = options is not NO_OPTIONS and progress.report_count == reports_before
         is_changed = found != progress.latest
@@ -311,37 +318,44 @@ class KeyFollower:
             self._show(key, followed, watches, found, view, is_confirmed=is_confirmed)
         return view
 
-    async def _fetch(
-        self, key: bytes, followed: FollowedKey, options: RequestOptions, scope: RequestScope
-    ) -> tuple[bytes, ObjectView]:
+    def _fetch(
+        self,
+        key: bytes,
+        followed: FollowedKey,
+        n_val: int,
+        options: RequestOptions,
+        scope: RequestScope,
+    ) -> Work[tuple[bytes, ObjectView]]:
         """Read a key, if possible without the bodies that its event would omit."""
-        read = None
-        if self._may_fetch_large_value(key, followed):
-            read = await self._objects.read_outline_for_watch(followed.name, options, scope)
-        generation, view = read or await self._objects.read_for_watch(followed.name, options, scope)
-        size_bytes = sum([value_bytes(value) for _, value in view.values])
-        followed.is_large = size_bytes > EVENT_BYTES_MAX if view.exists else None
-        return generation, view
+        if self._may_fetch_large_value(key, followed, n_val):
+            return self._fetch_outline_first(followed.name, options, scope)
+        return self._objects.read_for_watch(followed.name, options, scope)
 
-    def _may_fetch_large_value(self, key: bytes, followed: FollowedKey) -> bool:
+    async def _fetch_outline_first(
+        self, name: Key, options: RequestOptions, scope: RequestScope
+    ) -> tuple[bytes, ObjectView]:
+        read = await self._objects.read_outline_for_watch(name, options, scope)
+        return read or await self._objects.read_for_watch(name, options, scope)
+
+    def _may_fetch_large_value(self, key: bytes, followed: FollowedKey, n_val: int) -> bool:
         if followed.is_large is not None:
             return followed.is_large
         # A primary reads its own copy, unless that is outdated.
-        return followed.progress.has_failed or not self._is_primary(key, followed.bucket)
+        return followed.progress.has_failed or not self._is_primary(key, n_val)
 
-    def _is_primary(self, key: bytes, bucket: Bucket) -> bool:
+    def _is_primary(self, key: bytes, n_val: int) -> bool:
         view = self._view
-        n_val = self._properties(*bucket).n_val
         if len(view.ring.nodes) <= n_val:
             return view.me in view.ring.nodes
         return view.me in view.preference_list(key, n_val).primaries
 
     def _take_watches(self, followed: FollowedKey, *, is_changed: bool) -> Iterable[Watch]:
         """The watches that may need an event."""
-        newcomers = followed.newcomers
-        followed.newcomers = {}
         if not (is_changed or followed.is_unshown):
+            newcomers = followed.newcomers
+            followed.newcomers = {}
             return newcomers
+        followed.newcomers.clear()
         followed.is_unshown = False
         return [watch for group in followed.watch_groups for watch in group]
 
@@ -465,6 +479,8 @@ class KeyFollower:
 
 
 def _next_expiry_ms(view: ObjectView) -> int | None:
+    if not view.now_ms:  # no value has an expiry
+        return None
     left_ms = [value.left_ms(view.now_ms) for _, value in view.values if not value.deleted]
     expiries_ms = [view.now_ms + ms for ms in left_ms if ms is not None]
     expiries_ms += [at_ms for at_ms in incarnation_expiries_ms(view) if at_ms > view.now_ms]

@@ -231,7 +231,7 @@ class WatchTopics:
     def _include(self, topic: _Topic, key: bytes) -> FollowedKey:
         followed = self.follower.keys.get(key)
         if followed is None:
-            followed = self.follower.keys[key] = FollowedKey(key)
+            followed = self.follower.keys[key] = FollowedKey(key, topic.bucket)
         followed.watch_groups.append(topic.watches)
         followed.is_unshown |= bool(topic.watches)
         topic.keys[key] = None

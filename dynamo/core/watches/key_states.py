@@ -14,7 +14,7 @@ The clocks of a consistent bucket are not cumulative, but its reads are never st
 therefore causes a read, and no result is older.
 """
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple
 
 from dynamo.core.datatypes.as_objects import render_value
@@ -74,7 +74,7 @@ def key_state_of(view: ObjectView, generation: bytes, *, is_consistent: bool) ->
     if not view.exists:
         return KeyState(generation, clock, None, view.is_from_stand_ins)
     shown = tuple([(dot, value.expires_at_ms) for dot, value in view.values])
-    seen = None if clock is None else frozenset(clock.entries.items())
+    seen = None if clock is None else tuple(sorted(clock.entries.items()))
     appearance = generation, shown, seen, _unexpired_content(view) if view.now_ms else None
     return KeyState(generation, clock, appearance, view.is_from_stand_ins)
 
@@ -176,7 +176,7 @@ class KeyProgress:
     def __init__(self) -> None:
         self.latest: KeyState | None = None
         self.report_count = 0
-        self._awaited: list[tuple[bytes, DottedVersionVector]] = []
+        self._awaited: Sequence[tuple[bytes, DottedVersionVector]] = ()
         self._is_from_stand_ins = False
         self._failures = 0
         self._retries = 0
@@ -226,6 +226,8 @@ class KeyProgress:
         self.latest = found
         self._is_from_stand_ins = is_from_stand_ins
         self._failures = 0
+        if not self._awaited:
+            return
         self._awaited = [
             (generation, clock)
             for generation, clock in self._awaited
