@@ -6,7 +6,7 @@ All functions raise what `ChunkWorkspace.load` raises.
 
 from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import TypeAlias
 
 from dynamo.core.chunks.chunk import ChunkRef, LeafChunk, trie_path_of
@@ -58,12 +58,17 @@ def count_keys_below(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> int:
 
 def items_from(workspace: ChunkWorkspace, trie: Trie, rank: int = 0) -> Iterator[_Pair]:
     """Yield the trie's (key, value) pairs in order, skipping the first `rank` pairs."""
+    return chain.from_iterable(leaves_from(workspace, trie, rank))
+
+
+def leaves_from(workspace: ChunkWorkspace, trie: Trie, rank: int) -> Iterator[Iterator[_Pair]]:
+    """Like `items_from`, but the pairs are grouped by leaf."""
     waiting = [trie] if trie else []
     while waiting:
         if rank >= (ref := waiting.pop()).count:
             rank -= ref.count
         elif isinstance(chunk := workspace.load(ref), LeafChunk):
-            yield from islice(chunk.items.items(), rank, None)
+            yield islice(chunk.items.items(), rank, None)
             rank = 0
         else:
             waiting += reversed(chunk.slots.values())

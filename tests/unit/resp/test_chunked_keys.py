@@ -129,9 +129,9 @@ async def test_concurrent_large_reads_are_limited(monkeypatch):
 async def test_read_of_several_time_slices_selects_each_member_once(monkeypatch):
     selected = []
 
-    def record(member):
-        selected.append(member[0].decode())
-        return pack(member)
+    def record(group):
+        selected.extend(name.decode() for name, _ in group)
+        return pack(group)
 
     async with front_end() as at:
         await at.client.ask("SADD", "k", *NAMES)

@@ -7,7 +7,7 @@ its names; but a large hash, set or map is in that of their hashes.
 import math
 from abc import ABC, abstractmethod
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final
 
@@ -46,6 +46,10 @@ class MemberOrder(ABC):
     @abstractmethod
     def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
         """Yield (name, member) in order, starting at `rank`. Do not modify the members."""
+
+    def groups_in(self, ranks: range) -> Iterator[list[tuple[bytes, ContentNode]]]:
+        """Yield the members at these consecutive ranks, in groups that need at most one leaf."""
+        yield list(islice(self.members_from(ranks.start), len(ranks)))
 
     @abstractmethod
     def rank(self, name: bytes) -> int:
@@ -132,12 +136,25 @@ class ChunkedOrder(MemberOrder):
         self._trie = members.trie_roots.index if self._is_scored else members.trie_roots.members
 
     def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
-        if not self._is_scored:
-            return self._members.members_from(rank)
-        return (
-            (key[SCORE_BYTES:], ContentNode((Score(_NOBODY, 0, decode_index_score(key)),)))
-            for key, _ in trie.items_from(self._workspace, self._trie, rank)
-        )
+        for item in trie.items_from(self._workspace, self._trie, rank):
+            yield from self._decode([item])
+
+    def groups_in(self, ranks: range) -> Iterator[list[tuple[bytes, ContentNode]]]:
+        leaves = trie.leaves_from(self._workspace, self._trie, ranks.start)
+        left = len(ranks)
+        while left and (leaf := next(leaves, None)) is not None:
+            group = self._decode(islice(leaf, left))
+            left -= len(group)
+            yield group
+
+    def _decode(self, items: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, ContentNode]]:
+        if self._is_scored:
+            return [
+                (key[SCORE_BYTES:], ContentNode((Score(_NOBODY, 0, decode_index_score(key)),)))
+                for key, _ in items
+            ]
+        name_in = self._members.member_name_in
+        return [(name_in(key), decode_member(value)) for key, value in items]
 
     def rank(self, name: bytes) -> int:
         return trie.count_keys_below(

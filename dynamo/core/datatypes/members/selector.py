@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Final
+from typing import Final, TypeAlias
 
 import mmh3
 
@@ -27,6 +27,9 @@ from dynamo.core.datatypes.versions import pack
 
 _MEMBER_STEPS: Final = 4
 _BYTES_PER_STEP: Final = 256
+
+_Group: TypeAlias = list[tuple[bytes, ContentNode]]
+"""Members that are selected in one step. An empty group stands for one name that is missing."""
 
 
 def select_members(root: ContentNode, kind: Kind, query: MemberQuery) -> MemberQueryResult:
@@ -69,19 +72,19 @@ class MemberSelector:
         selected = self.selected
         children = self._root.children
         if type(children) is not ChunkedMembers:
-            rest = self._rest()
-            selected.members += filter(None, rest)
+            for group in self._rest():
+                selected.members += group
         else:
-            for at, member in enumerate(self._rest()):
+            for at, group in enumerate(self._rest()):
                 workspace = children.workspace
-                # Never pause before the first member: loading it alone can use up a time slice.
+                # Never pause before the first group: loading it alone can use up a time slice.
                 if pauses and at and workspace.is_pause_due:
                     return False
-                self._taken += 1
-                if member is not None:
-                    selected.members.append(member)
-                    self.size_bytes += (size_bytes := len(pack(member)))
-                    workspace.steps += _MEMBER_STEPS + size_bytes // _BYTES_PER_STEP
+                self._taken += len(group) or 1
+                if group:
+                    selected.members += group
+                    self.size_bytes += (size_bytes := len(pack(group)))
+                    workspace.steps += _MEMBER_STEPS * len(group) + size_bytes // _BYTES_PER_STEP
                 if self.size_bytes > SELECTED_BYTES_MAX and self._taken > 1:
                     selected.members = []
                     selected.is_too_large = True
@@ -91,8 +94,8 @@ class MemberSelector:
             selected.members.reverse()
         return True
 
-    def _rest(self) -> Iterable[tuple[bytes, ContentNode] | None]:
-        """The members still to select, with None for a missing one. Sets `selected.number`."""
+    def _rest(self) -> Iterable[_Group]:
+        """The members still to select. Sets `selected.number`."""
         root = self._root
         selected = self.selected
         query = self._query
@@ -103,7 +106,7 @@ class MemberSelector:
                 if type(root.children) is ChunkedMembers:
                     root.children.announce_lookups(islice(query.names, self._taken, None))
                 names = islice(query.names, self._taken, None)
-                return ((n, root.children[n]) if n in root.children else None for n in names)
+                return ([(n, root.children[n])] if n in root.children else [] for n in names)
             case RankOf(_, name):
                 is_member = name in root.children
                 selected.number = member_order_of(root, self._kind).rank(name) if is_member else -1
@@ -121,7 +124,7 @@ class MemberSelector:
                 return self._at_random(query)
         return ()
 
-    def _in_range(self, query: InRange) -> Iterable[tuple[bytes, ContentNode]]:
+    def _in_range(self, query: InRange) -> Iterable[_Group]:
         order = member_order_of(self._root, self._kind)
         if not self._ranks:
             self.selected.number, self._ranks = _ranks_of(query, order)
@@ -129,9 +132,9 @@ class MemberSelector:
             self.selected.is_too_large = True
             return ()
         ranks = self._ranks[self._taken :]
-        return islice(order.members_from(ranks[0]), len(ranks)) if ranks else ()
+        return order.groups_in(range(ranks[0], ranks[-1] + 1)) if ranks else ()
 
-    def _at_random(self, query: AtRandom) -> Iterator[tuple[bytes, ContentNode]]:
+    def _at_random(self, query: AtRandom) -> Iterator[_Group]:
         order = member_order_of(self._root, self._kind)
         count = query.count if query.repeats else min(query.count, len(order))
         if count > SELECTED_MAX:
@@ -139,7 +142,7 @@ class MemberSelector:
             return
         self._ranks = self._ranks or list(islice(_draw_ranks(query, len(order)), count))
         for rank in self._ranks[self._taken :]:
-            yield from islice(order.members_from(rank), 1)
+            yield from order.groups_in(range(rank, rank + 1))
 
 
 def _ranks_of(query: InRange, order: MemberOrder) -> tuple[int, range]:
