@@ -65,7 +65,7 @@ class MemberOrder(ABC):
 
     def names(self, first: int, stop: int) -> list[bytes]:
         """The names of the members from rank `first` up to, but excluding, `stop`."""
-        return [name for name, _ in islice(self.members_from(first), max(stop - first, 0))]
+        return [name for group in self.groups_in(range(first, stop)) for name, _ in group]
 
     def count_below_name(self, name: bytes | None) -> int:
         """How many members sort before `name` (all, if None). They must be in order of name."""
@@ -136,8 +136,7 @@ class ChunkedOrder(MemberOrder):
         self._trie = members.trie_roots.index if self._is_scored else members.trie_roots.members
 
     def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
-        for item in trie.items_from(self._workspace, self._trie, rank):
-            yield from self._decode([item])
+        return chain.from_iterable(self.groups_in(range(rank, len(self))))
 
     def groups_in(self, ranks: range) -> Iterator[list[tuple[bytes, ContentNode]]]:
         leaves = trie.leaves_from(self._workspace, self._trie, ranks.start)
