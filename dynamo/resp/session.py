@@ -42,7 +42,7 @@ from dynamo.resp.transaction import Transaction, error_for_each_command
 from dynamo.resp.write_order import BatchFootprint
 
 BATCH_MAX: Final = 64
-"""The most commands of a pipeline that run as one batch."""
+"""The most commands of a pipeline that run as one batch, unless they are a run of SETs."""
 
 _BATCH_STEPS_MAX: Final = 2**14
 """A batch also ends after this much planning work.
@@ -408,7 +408,7 @@ class RedisSession:
         first = _PlannedCommand(find_command(words), words, self._batch[0], self._batch_bytes)
         following = self._deferred
         while (
-            len(following) < BATCH_MAX - 1
+            len(following) < set_runs.SETS_MAX - 1
             and self._deferred_bytes <= _BATCH_BYTES_MAX
             and (planned := self._plan_next_set()) is not None
         ):

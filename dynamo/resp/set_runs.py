@@ -29,6 +29,9 @@ COMMANDS: Final = frozenset({"set", "setex", "psetex"})
 KEYS_MIN: Final = 8
 """The fewest different keys for which a transaction is cheaper on an otherwise idle node."""
 
+SETS_MAX: Final = 128
+"""The longest run. A longer one is no cheaper per key, and its locks delay readers for longer."""
+
 _LOAD_MEMORY_S: Final = 1.0
 
 _PREPARE_S_MAX: Final = 1.0

@@ -6,8 +6,7 @@ import pytest
 
 from dynamo.api.databases import DATABASES
 from dynamo.errors import OutcomeUnknown, QuorumError
-from dynamo.resp.session import BATCH_MAX
-from dynamo.resp.set_runs import KEYS_MIN, RunThreshold
+from dynamo.resp.set_runs import KEYS_MIN, SETS_MAX, RunThreshold
 from tests.support.redis_client import CLOSED, encode_command, fail_updates, front_end
 from tests.unit.http.nodes import HeldKeyRequests, until
 
@@ -36,7 +35,7 @@ def record_transactions(at, error=None):
     [
         (sets(KEYS_MIN - 1), []),
         (sets(KEYS_MIN), [KEYS_MIN]),
-        (sets(BATCH_MAX + KEYS_MIN), [BATCH_MAX, KEYS_MIN]),
+        (sets(SETS_MAX + KEYS_MIN), [SETS_MAX, KEYS_MIN]),
         (sets(2) * KEYS_MIN, []),
         (sets(KEYS_MIN, bytes(40_000)), []),
         ([("SETEX", number, 60, "v") for number in range(KEYS_MIN)], [KEYS_MIN]),
