@@ -13,11 +13,15 @@ from dynamo.core.chunks import workspace
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes.members import chunked
 from dynamo.core.datatypes.members import selector as selecting
+from dynamo.core.datatypes.members.queries import InRange
+from dynamo.core.datatypes.operations import ReadKey
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version, pack
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
 from dynamo.node.extensions.collections import member_reads
+from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
+from dynamo.node.requests.reads.finality import Finality
 from dynamo.node.requests.scope import RequestScope
 from tests.support.http_client import serving, serving_client
 from tests.support.redis_client import front_end
@@ -138,3 +142,18 @@ async def test_read_of_several_time_slices_selects_each_member_once(monkeypatch)
         monkeypatch.setattr(selecting, "pack", record)
         assert sorted(await at.client.ask("SMEMBERS", "k")) == [*map(str.encode, NAMES)]
     assert sorted(selected) == NAMES
+
+
+@pytest.mark.parametrize("is_ordered_read", [False, True])
+async def test_read_reserves_memory_for_the_selected_values(monkeypatch, is_ordered_read):
+    value = bytes(10_000)
+    async with front_end() as at:
+        await at.client.ask("RPUSH", "k", *[value] * 20)
+        if is_ordered_read:
+            monkeypatch.setattr(
+                LinearizableReads, "finality_of", lambda *_: Finality.NEEDS_COORDINATOR
+            )
+        memory = at.api.new_answer_memory()
+        await at.api.operations.run([(KEY, [ReadKey(InRange(None, count=10))])], 5, memory)
+        assert 10 * len(value) < memory.size_bytes < 11 * len(value)
+        memory.release()
