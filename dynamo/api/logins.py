@@ -19,7 +19,7 @@ from dynamo.api.password_checks import PasswordChecker
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.users.channels import ALL_CHANNELS, NO_CHANNELS, ChannelGrants
 from dynamo.core.users.passwords import LOCAL_ADMIN
-from dynamo.core.users.permissions import ANY, Permission, Scope, describe_scope
+from dynamo.core.users.permissions import ANY, Grant, Permission, Scope, describe_scope
 from dynamo.core.users.rates import RateLimiter
 from dynamo.core.users.registry import User, UserRegistry
 from dynamo.errors import (
@@ -223,10 +223,15 @@ class LoginChecker:
 
     def has_permission(self, credentials: LoginCredentials | None, permission: Permission) -> bool:
         """Whether a logged-in caller has this permission on at least one scope."""
+        grants = self.grants_of_caller(credentials)
+        return grants is None or any(grant.permission is permission for grant in grants)
+
+    def grants_of_caller(self, credentials: LoginCredentials | None) -> Sequence[Grant] | None:
+        """A logged-in caller's grants, or None if its requests are not restricted."""
         if self._is_unrestricted(credentials):
-            return True
+            return None
         user = credentials and self._recognised_user(credentials)
-        return bool(user and any(grant.permission is permission for grant in user.info.grants))
+        return user.info.grants if user else ()
 
     def lacks_global_grant(
         self, credentials: LoginCredentials | None, permission: Permission

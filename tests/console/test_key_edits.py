@@ -1,5 +1,7 @@
 """The console's writes replace only what the page shows, and change only what the user edited."""
 
+import re
+
 import pytest
 from msgspec import Raw
 from playwright.async_api import expect
@@ -80,6 +82,7 @@ async def test_write_during_an_edit_survives_in_a_bucket_without_siblings(tab, c
         await tab.click(button)
         await tab.click(action)
         await tab.shows("was rejected", "dialog")
+        await tab.shows(re.compile("click Refresh|Read the key again"), "dialog")
         await tab.click("Close")
         assert (await bucket.get("k")).value.body == b"rice"
         await tab.shows("rice", ".newer")
@@ -351,3 +354,51 @@ async def test_creating_a_type_warns_that_it_replaces_an_inactive_one(tab, clien
     await tab.page.get_by_label("Name").fill("dormant")
     await tab.click("Create…")
     await tab.shows("replaces the inactive type", "dialog")
+
+
+async def test_edit_keeps_an_index_term_that_a_header_would_split(tab, edits):
+    # With `modified_at_ms`, the node accepts a term that only earlier releases let clients create.
+    entry = {"value": "v1", "indexes": [["name_bin", "Smith, John"]], "modified_at_ms": 1}
+    await tab.page.request.put(
+        f"{tab.url}/types/shop/buckets/edits/keys/smith/versions", data=entry
+    )
+    await begin_edit(tab, "shop/edits/smith", "v2")
+    await store(tab)
+    [value] = await siblings(tab, "shop/edits/smith")
+    assert (value["body_base64"], value["indexes"]) == ("djI=", entry["indexes"])
+
+
+async def test_dialog_shows_headers_that_are_not_ascii(tab, edits):
+    for city in ("Zürich", "Bern"):
+        await edits.put("city", b"\0", indexes={"city_bin": city})
+    await tab.open("keys/shop/edits/city")
+    await tab.page.locator(".value", has_text="Zürich").get_by_role("button").click()
+    await tab.shows("city_bin: Zürich", "dialog pre")
+    await tab.click("Store")
+    await tab.shows("has one value", "h1")
+    assert list((await edits.get("city")).value.indexes) == [("city_bin", "Zürich")]
+
+
+async def test_invalid_request_is_not_reported_as_possibly_applied(tab, edits):
+    tab.excused = ["400"]
+    await replace(edits, "forever", b"old")
+    await begin_edit(tab, "shop/edits/forever", "new")
+    await tab.page.get_by_label("TTL").fill("999999999")
+    await tab.click("Replace value…")
+    await tab.click("Store")
+    await tab.shows("was rejected", "dialog")
+    await expect(tab.dialog).not_to_contain_text("may have taken effect")
+
+
+async def test_key_whose_primaries_are_silent_is_not_reported_as_missing(tab, edits):
+    path = "/admin/copies/shop/edits/silent"
+    report = await (await tab.page.request.get(tab.url + path)).json()
+    copies = [copy | {"standing": "unknown"} for copy in report["copies"]]
+    await replace(edits, "silent", b"old")
+    await begin_edit(tab, "shop/edits/silent", "new")
+    await tab.can(path, report | {"copies": copies})
+    await tab.click("Delete key…")
+    await tab.shows("did not respond", "dialog")
+    await tab.click("Close")
+    await tab.click("Refresh")
+    await tab.shows("none of its primaries responded", "h1")

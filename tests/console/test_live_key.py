@@ -89,3 +89,12 @@ async def test_key_view_loads_on_request_while_its_watch_is_refused(tab, client,
     if status == 403:  # the others stand for a proxy's responses, which are retried automatically
         await tab.click("Refresh")
     await tab.shows(LIVE)
+
+
+async def test_expiry_counts_down_without_a_new_report(tab, client):
+    await client.bucket("fruit").put("fig", b"ripe", ttl_s=50)
+    report = await (await tab.page.request.get(f"{tab.url}/admin/copies/fruit/fig")).json()
+    report["siblings"][0]["expires_in_ms"] = 2000
+    await tab.can("/admin/copies/fruit/fig", report)
+    await tab.open("keys/fruit/fig")
+    await tab.shows("This TTL has run out", ".value")

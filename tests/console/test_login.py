@@ -1,5 +1,7 @@
 """The console of a cluster that requires logins."""
 
+import re
+
 import pytest
 import pytest_asyncio
 from playwright.async_api import expect
@@ -86,7 +88,6 @@ async def test_next_user_starts_from_a_clean_page_after_a_401(browser, secured):
         await page.get_by_label("New value").fill("private draft")
         await page.get_by_role("link", name="Ring partition").click()
         await page.get_by_role("link", name="Keys", exact=True).click()
-        await page.get_by_text("Edit or delete").click()
         await tab.click("Replace value…")
         await tab.shows("private draft", "dialog")
         await client.users.remove("ann")
@@ -126,3 +127,33 @@ async def test_typed_key_is_found_without_permission_to_list_types(browser, secu
             await page.get_by_label("Bucket/key").fill(text)
             await tab.click("Look up")
             await tab.shows(result)
+
+
+async def test_page_offers_only_what_is_granted_and_drops_a_revoked_value(browser, secured):
+    url, client = secured
+    await client.bucket("carts").put("dee", b"milk", content_type="text/plain")
+    password = (await client.users.add("dee")).password
+    await client.users.grant("dee", ["dynamo.observe"])
+    scope = {"bucket_type": "default", "bucket": "carts"}
+    await client.users.grant("dee", ["riak_kv.get", "riak_kv.put", "riak_kv.index"], **scope)
+    async with await browser.new_page() as page:
+        tab, main = Tab(page, url), page.locator("main")
+        await page.goto(f"{url}/console#keys")
+        await log_in_as(tab, "dee", password)
+        await tab.shows("You may not list these buckets")
+        await expect(main).not_to_contain_text(re.compile("403|Loading"))
+        await tab.click("default/carts")
+        await page.get_by_role("link", name="dee").click()
+        await page.get_by_text("Edit or delete").click()
+        await page.get_by_label("New value").fill("tea")
+        await expect(page.get_by_role("button", name="Delete key…")).to_be_disabled()
+
+        await tab.shows("Following changes live")
+        await client.users.revoke("dee", ["riak_kv.get"], **scope)
+        await tab.shows("403")
+        await expect(main).not_to_contain_text("milk")
+
+        await tab.click("Log out dee")
+        await tab.shows("tea", "dialog")
+        await tab.click("Discard")
+        await expect(page.get_by_label("Username")).to_be_visible()

@@ -10,6 +10,7 @@ from dynamo.core.cluster.membership import MemberState
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.fields import Amount, OpinionName, Whole
+from dynamo.core.users.permissions import Grant
 
 _STATES = {"enum": [state.name.lower() for state in MemberState]}
 
@@ -149,12 +150,14 @@ class CallerRights(Struct, frozen=True, kw_only=True):
         may_write: Whether the caller is permitted to write keys in at least one bucket.
         may_list_all_keys: Whether the caller can list the keys of every bucket without a rejection
             or, with `logins = "trial"`, a warning about its grants.
+        grants: The caller's own grants, or null if its requests are not restricted.
     """
 
     authentication: Literal["none", "basic"] = "none"
     may_read: bool = True
     may_write: bool = True
     may_list_all_keys: bool = False
+    grants: Sequence[Grant] | None = None
 
 
 def ring_table_of(ring: Ring, n: int) -> RingTable:

@@ -38,6 +38,7 @@ class UserHandlers:
                 may_read=may(credentials, Permission.GET),
                 may_write=may(credentials, Permission.PUT),
                 may_list_all_keys=may_list,
+                grants=self._logins.grants_of_caller(credentials),
             )
         )
 

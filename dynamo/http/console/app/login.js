@@ -2,6 +2,7 @@
 
 import { askAgain } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
+import { afterDiscarding } from "../lib/drafts.js";
 import { loggedIn, logIn, logOut } from "../lib/http.js";
 import { sign } from "../lib/widgets.js";
 
@@ -42,7 +43,8 @@ export function loginForm() {
 }
 
 export const logOutButton = () =>
-  loggedIn() && h("button.log-out", { onclick: logOut }, `Log out ${loggedIn()}`);
+  loggedIn() &&
+  h("button.log-out", { onclick: () => afterDiscarding(logOut) }, `Log out ${loggedIn()}`);
 
 /** Mark the current history entry as the user's, or clear it if Back has led to another user's. */
 export function claimHistoryEntry() {

@@ -6,7 +6,8 @@ import { byName, many } from "../lib/format.js";
 import { readNames, url } from "../lib/http.js";
 import { bucketsPath, keysPath } from "../lib/names.js";
 import { card, heading, isolated, keyLink, without } from "../lib/widgets.js";
-import { keySearch, setPrefix } from "./search.js";
+import { grantedBuckets } from "./grants.js";
+import { isConflictSearch, keySearch, setPrefix } from "./search.js";
 import { bucketTypes } from "./types.js";
 
 const PAGE = 50;
@@ -31,7 +32,7 @@ function chooseBucket(bucket) {
 /** Show the keys of a bucket that start with `prefix`. */
 export function searchByPrefix({ bucket_type, bucket }, prefix) {
   chosen.bucket_type = bucket_type;
-  location.hash = "keys";
+  if (!isConflictSearch()) location.hash = "keys";
   setPrefix({ bucket_type, bucket }, prefix);
   chooseBucket(bucket);
 }
@@ -39,7 +40,7 @@ export function searchByPrefix({ bucket_type, bucket }, prefix) {
 export const chosenBucket = ({ bucket_type, bucket } = chosen) =>
   bucket == null ? null : { bucket_type, bucket };
 
-export function bucketLists({ mayWrite }) {
+export function bucketLists({ mayWrite, health }) {
   const { bucket_type, bucket } = chosen;
   const bucketButton = (name) =>
     h(
@@ -50,20 +51,46 @@ export function bucketLists({ mayWrite }) {
       },
       h("bdi", name),
     );
+  const chooseType = (name) => choose({ bucket_type: name, bucket: null, buckets: PAGE });
   return h(
     "div.thirds.top",
     h(
       "div.column",
-      bucketTypes(bucket_type, mayWrite, (name) =>
-        choose({ bucket_type: name, bucket: null, buckets: PAGE }),
-      ),
+      grantList(chooseType),
+      bucketTypes(bucket_type, mayWrite, chooseType),
       bucketList(bucketButton),
     ),
     bucket == null
-      ? h("div.wide", hotKeys())
-      : isolated("Keys", () => keySearch(chosenBucket(), firstKey())),
+      ? h("div.wide.column", conflictsCard(), !isConflictSearch() && hotKeys())
+      : isolated("Keys", () => keySearch(chosenBucket(), health, firstKey())),
   );
 }
+
+function grantList(chooseType) {
+  const item = ({ bucket_type, bucket }) => {
+    const onclick = () => {
+      chooseType(bucket_type);
+      if (bucket) chooseBucket(bucket);
+    };
+    return h("li", h("button.link", { onclick }, h("bdi", `${bucket_type}/${bucket || "*"}`)));
+  };
+  const granted = grantedBuckets();
+  return (
+    granted.length > 0 && h("section", heading("Granted to you"), h("ul.picks", granted.map(item)))
+  );
+}
+
+const conflictsCard = () =>
+  h(
+    "section",
+    heading("Conflicts"),
+    isConflictSearch()
+      ? h(
+          "p",
+          "Select a bucket to find its keys with siblings. The search reads every value in it.",
+        )
+      : h("a", { href: "#keys/conflicts" }, "Find a bucket's keys with siblings"),
+  );
 
 function bucketList(show) {
   const { bucket_type, buckets: count } = chosen;
@@ -71,8 +98,16 @@ function bucketList(show) {
   const load = () => readNames(path, "buckets", count, "&allow_partial=true");
   const entry = answer(path, { stamp: count, load });
   const more = () => choose({ buckets: Math.min(4 * count, NAMES_MAX) });
+  if (entry.error?.status === 403)
+    return h(
+      "section",
+      heading(`Buckets ${where}`),
+      h("p.note", "You may not list these buckets. To search one, enter bucket/* above."),
+    );
+  const counted = ({ names, hasMore, isPartial }) =>
+    `${hasMore ? "First " : isPartial ? "At least " : ""}${many(names.length, "bucket")}`;
   return card(`Buckets ${where}`, entry, ({ names, hasMore, isPartial }) => [
-    heading(`${hasMore ? `First ${names.length} buckets` : many(names.length, "bucket")} ${where}`),
+    heading(`${counted(entry.data)} ${where}`),
     isPartial && h("p.note", "Buckets may be missing: nodes are unreachable or hints are pending."),
     names.length
       ? h(
@@ -98,7 +133,9 @@ function firstKey() {
 }
 
 function hotKeys() {
-  return card("Hot keys", answer("/admin/traffic"), ({ hot, silent }) => [
+  const entry = answer("/admin/traffic");
+  if (entry.error?.status === 403) return null;
+  return card("Hot keys", entry, ({ hot, silent }) => [
     heading("Hot keys"),
     hot.length
       ? h(

@@ -3,13 +3,15 @@
 
 import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
+import { draftOf } from "../lib/drafts.js";
 import { duration, listed, many } from "../lib/format.js";
 import { readJson } from "../lib/http.js";
-import { asHeader, copiesPath, encode, label, objectPath } from "../lib/names.js";
+import { bytesOf, encode, label, objectPath } from "../lib/names.js";
 import { sign } from "../lib/widgets.js";
-import { dotOf, essence, expiryOf, isAlive, linesOf, occurrences, unexpired } from "./values.js";
+import { dotOf, essence, isAlive, linesOf, occurrences, readReport, unexpired } from "./values.js";
 
 const LOSSES_MAX = 8;
+const utf8 = new TextEncoder();
 
 export const CHANGED =
   "Another client has changed the key, and that write would be lost. Close this dialog, click Refresh, and review the new value.";
@@ -17,6 +19,7 @@ const EXPIRED =
   "The value has expired. To store it again, close this dialog and enter a TTL, or 0 for no expiry.";
 
 const warning = (text) => h("p", sign("warn", text));
+const draftWarning = ({ name }) => draftOf(name) && warning("Your draft will be discarded.");
 
 export const storeLabel = ({ length }) =>
   ["Create key", "Replace value"][length] ?? `Replace all ${length} values`;
@@ -84,15 +87,20 @@ function mergedMetadata(sources) {
 /**
  * Read a key again, and compare it with the report on the page. A write with that report's context
  * replaces the values in `replaced`. `unseen` has the values and tombstones written since.
+ * `absence` is the sentence to show if the key has no value.
  */
 export async function currentState({ name, key: shown }) {
-  const key = await readJson(copiesPath(name));
+  const key = await readReport(name);
   const isSeen = ({ named_dot: dot }) =>
     shown.clock.some(({ actor, counter }) => actor === dot.actor && counter >= dot.counter);
   const siblings = unexpired(key);
+  const silent = key.copies.filter((copy) => copy.standing === "unknown").map(({ node }) => node);
   return {
     key,
     siblings,
+    absence: silent.length
+      ? `No value was found, but ${listed(silent)} did not respond.`
+      : "The key no longer has a value.",
     replaced: siblings.filter(isAlive).filter(isSeen),
     unseen: siblings.filter((sibling) => !isSeen(sibling)),
     // A Redis key has no siblings that a client could see, whatever its bucket's policy is.
@@ -109,11 +117,27 @@ export const ttlQuery = (ttlS) => `ttl_s=${ttlS === Infinity ? 0 : ttlS}&ttl_jit
 
 const keepQuery = (items) => `keep=${items.map(encodeURIComponent).join(",")}`;
 
+/** The entire body of a sibling, of which a report may have only the beginning. */
+async function wholeBody(name, sibling) {
+  if (sibling.is_whole) return sibling.bytes;
+  const { values } = await readJson(`${objectPath(name)}/versions`);
+  const startsAlike = (body) => sibling.bytes.every((byte, at) => byte === body[at]);
+  const [body, ...others] = values
+    .filter((one) => !one.deleted && one.modified_at_ms === sibling.modified_at_ms)
+    .map((one) => (one.value == null ? bytesOf(one.value_base64) : utf8.encode(one.value)))
+    .filter((one) => one.length === sibling.size_bytes && startsAlike(one));
+  if (!body) throw new Error("A read no longer returns this value. Click Refresh.");
+  if (others.some((other) => other.some((byte, at) => byte !== body[at])))
+    throw new Error("Two siblings have the same time, size and beginning. Use `dynamo get`.");
+  return body;
+}
+
 /**
- * Confirm, then store `body`, which is text or the bytes of the first of `sources`. The new value
- * has the metadata of all `sources`, and their latest expiry unless `ttlS` is given.
+ * Confirm, then store `text`, or without it the body of the first of `sources`. The new value has
+ * the metadata of all `sources`, and their latest expiry unless `ttlS` is given.
  */
-export function confirmStore(target, { body, type, sources, ttlS, isOutdated }) {
+export function confirmStore(target, { text, type, sources, ttlS, isOutdated, ignoresDraft }) {
+  let body = text;
   confirmChange(`${storeLabel(target.values)}?`, async () => {
     const now = await currentState(target);
     const isCreation = !target.values.length;
@@ -122,20 +146,18 @@ export function confirmStore(target, { body, type, sources, ttlS, isOutdated }) 
     // A touch changes a value's expiry, but not its dot.
     const current = sources.map((source) => {
       const stored = now.key.siblings.find((sibling) => dotOf(sibling) === dotOf(source));
-      return stored ? { ...source, expiresAtMs: expiryOf(stored) } : source;
+      return stored ? { ...source, expiresAtMs: stored.expiresAtMs } : source;
     });
     const leftS = ttlS ?? (current.length ? secondsLeft(current) : null);
     if (leftS !== null && leftS <= 0) return { refusal: EXPIRED };
 
-    const isText = typeof body === "string";
+    body ??= await wholeBody(target.name, sources[0]);
+    const isText = text != null;
     const content_encoding = isText ? "" : sources[0].content_encoding;
     const metadata = { ...mergedMetadata(current), content_encoding };
     const { headers: given, unsendable, keep } = overrides(now.replaced, metadata);
     const format = metadataOf({ content_encoding, meta: [], indexes: [], links: [] });
-    const headers = [["Content-Type", type], ...format, ...given].map(([name, one]) => [
-      name,
-      asHeader(one),
-    ]);
+    const headers = [["Content-Type", type], ...format, ...given];
     // An expiry is sent only if the user has entered one, or has picked one sibling's.
     const isSource = (value) => sources.some((source) => dotOf(source) === dotOf(value));
     const keepsTtl = ttlS == null && now.replaced.length > 0 && now.replaced.every(isSource);
@@ -153,7 +175,8 @@ export function confirmStore(target, { body, type, sources, ttlS, isOutdated }) 
           warning(
             "The key has changed since you started editing. Storing this value may undo that change.",
           ),
-        isGone && warning("The key no longer exists, so this creates it again."),
+        isGone && warning(`${now.absence} This creates the key again.`),
+        ignoresDraft && draftWarning(target),
         unsendable.length > 0 &&
           warning(
             `${listed(unsendable)} cannot be sent in a header, and will have the entries of the replaced values instead.`,
@@ -209,12 +232,13 @@ export function confirmDelete(target) {
     // The versions of a data type make up one value, which includes the updates made since.
     const isDatatype = now.siblings.some((sibling) => sibling.datatype);
     if (now.unseen.some(isAlive) && !now.keepsUnseen) return { refusal: CHANGED };
-    if (!now.siblings.some(isAlive)) return { refusal: "The key no longer has a value." };
+    if (!now.siblings.some(isAlive)) return { refusal: now.absence };
     if (!isDatatype && !now.replaced.length) return { refusal: CHANGED };
     const deleted = isDatatype ? "The contents on this page" : many(now.replaced.length, "value");
     return {
       explanation: [
         h("p", `${deleted} will be deleted. This cannot be undone.`),
+        draftWarning(target),
         isDatatype && now.keepsUnseen
           ? h("p.muted", "Any update that is not shown on this page will be kept.")
           : unseenWrites(now),

@@ -23,48 +23,52 @@ export function datatypeOf({ siblings }) {
 export const takesOperations = (name, key) =>
   key.siblings.some(isAlive) ? datatypeOf(key) : key.datatype || name.bucket_type === "redis";
 
-export function datatypeView({ name, mayWrite }, key, reload) {
-  if (!key.siblings.some(isAlive)) return creation({ name, key, onChanged: reload }, mayWrite);
+export function datatypeView(given) {
+  const { name, key, isEarlier, mayDelete } = given;
+  if (!key.siblings.some(isAlive)) return creation(given);
   const isMerged = key.siblings.length > 1;
   // Only the server can merge concurrent versions.
   const entry = isMerged && answer(objectPath(name), { stamp: key.context, load: readValue });
   const value = isMerged ? entry.data : opened(key.siblings[0]);
-  const target = { name, key, values: [value], onChanged: reload };
+  const target = { ...given, values: [value] };
   return h(
     "section",
     { key: objectPath(name) },
-    heading("Value", isMerged && `merged from ${many(key.siblings.length, "version")}`),
+    heading(
+      isEarlier && !isMerged ? "Earlier value" : "Value",
+      isMerged && `merged from ${many(key.siblings.length, "version")}`,
+    ),
     value &&
       h(
         "div.values",
         h(
           "article.value",
           h("pre", { tabindex: 0 }, shownLines(value.lines)),
-          timeLeft(value),
+          !isEarlier && timeLeft(value),
           !value.is_whole && h("p.note", partNote(value)),
         ),
       ),
     isMerged && caveat(entry),
-    value && operationForm(target, key.siblings.find(isAlive).datatype, value, mayWrite),
+    value && operationForm(target, key.siblings.find(isAlive).datatype, value),
     h(
       "div.actions",
       h(
         "button.danger",
-        { disabled: !mayWrite, onclick: () => confirmDelete(target) },
+        { disabled: !mayDelete, onclick: () => confirmDelete(target) },
         "Delete key…",
       ),
     ),
   );
 }
 
-function creation(target, mayWrite) {
+function creation(target) {
   const kind = target.key.datatype;
   return h(
     "section",
     { key: objectPath(target.name) },
     heading(`Create a ${KIND_NAMES[kind] ?? (kind || "Redis key")}`),
     kind
-      ? operationForm(target, kind, null, mayWrite)
+      ? operationForm(target, kind, null)
       : h("p.note", "The console cannot create Redis keys. Use a Redis client."),
   );
 }
@@ -79,10 +83,11 @@ async function readValue(path) {
     const response = await send({ path });
     const bytes = new Uint8Array(await response.arrayBuffer());
     const content_type = response.headers.get("Content-Type");
-    const expires_in_ms = 1000 * response.headers.get("X-Dynamo-TTL") || null;
-    return opened({ content_type, expires_in_ms, is_whole: true }, bytes);
+    const ttlS = Number(response.headers.get("X-Dynamo-TTL"));
+    const expiresAtMs = ttlS ? Date.now() + 1000 * ttlS : null;
+    return opened({ content_type, expiresAtMs, is_whole: true }, bytes);
   } catch (error) {
-    if (error.status !== 404) throw error;
+    if (error.status !== 404 || error.isFromStandIns) throw error;
     return { lines: ["The key was deleted or has expired."], is_whole: true };
   }
 }

@@ -1,6 +1,7 @@
 // The siblings of a key side by side, and the form that replaces them.
 
-import { h, redraw } from "../lib/dom.js";
+import { h } from "../lib/dom.js";
+import { afterDiscarding, draftOf, edit } from "../lib/drafts.js";
 import { moment, size } from "../lib/format.js";
 import { shortPath } from "../lib/names.js";
 import { heading } from "../lib/widgets.js";
@@ -16,17 +17,10 @@ import {
   withLineEnds,
 } from "./values.js";
 
-/**
- * The value being edited. `edits` has only what the user has entered or picked, and everything else
- * follows the values on the page. `context` is that of the values on which the edits began.
- */
-let draft = null;
+/** The values of each report, because parsing them for every redraw would be slow. */
+const parsed = new WeakMap();
 
-/** Whether the user has changed this key's value in the form, and has not stored it yet. */
-export const hasDraft = (name) => Boolean(draft?.edits) && draft.id === shortPath(name);
-
-function draftFor(name, key) {
-  if (draft?.key === key) return draft;
+function parse(key) {
   const siblings = unexpired(key);
   const values = siblings.filter((sibling) => !sibling.deleted);
   const sets = values.map((value) => new Set(value.lines.map(essence)));
@@ -35,15 +29,22 @@ function draftFor(name, key) {
   // Without siblings, the older values are hidden from readers, and so is their metadata.
   const visible = key.allow_mult || merged ? values : values.slice(0, 1);
   const sources = visible.toSorted((a, b) => (a.text == null) - (b.text == null));
-  const fresh = { id: shortPath(name), key, siblings, values, isCommon, merged, sources };
-  if (!hasDraft(name)) return { ...fresh, context: key.context };
-  // The user's edits survive a refresh. If the key is gone, so does the value that they apply to.
-  const { edits, context } = draft;
-  return { ...fresh, edits, context, sources: values.length ? sources : draft.sources };
+  return { siblings, values, isCommon, merged, sources };
+}
+
+/** The values of a report with the user's `edits`. Whatever is not edited follows the values. */
+function withDraft({ name, key }) {
+  if (!parsed.has(key)) parsed.set(key, parse(key));
+  const state = { ...parsed.get(key), edits: {}, context: key.context };
+  const draft = draftOf(name);
+  if (!draft) return state;
+  // If a refresh finds that the key is gone, the draft keeps the values that it applies to.
+  if (state.values.length || !draft.sources) draft.sources = state.sources;
+  return { ...state, ...draft };
 }
 
 /** The form's contents, and the values from which the new one inherits everything else. */
-function contents({ edits = {}, siblings, values, merged, sources: all }) {
+function contents({ edits, siblings, values, merged, sources: all }) {
   const picked = values.find((value) => dotOf(value) === edits.picked);
   const base = picked ?? all[0];
   const text = edits.text ?? merged ?? base?.text ?? "";
@@ -62,59 +63,66 @@ function contents({ edits = {}, siblings, values, merged, sources: all }) {
   };
 }
 
-function edit(changes) {
-  draft.edits = { ...draft.edits, ...changes };
-  document.getElementById("value").setCustomValidity("");
-  redraw();
-}
-
-export function editor({ name, mayWrite }, key, reload) {
-  draft = draftFor(name, key);
-  const { siblings, values } = draft;
-  const onChanged = () => {
-    Object.assign(draft, { edits: undefined, context: draft.key.context });
-    reload();
-  };
-  const target = { name, key, values, onChanged };
+export function editor(given) {
+  const target = { ...withDraft(given), ...given };
+  const { name, siblings, values, isEarlier } = target;
   const isConflict = values.length > 0 && siblings.length > 1;
-  const fields = form(target, isConflict, mayWrite);
+  const fields = form(target, isConflict);
   return h(
     "section",
-    { key: draft.id },
+    { key: shortPath(name) },
     values.length > 0 && [
       isConflict
-        ? heading("Siblings", "• marks lines that are not in every sibling")
-        : heading("Value"),
+        ? heading(
+            isEarlier ? "Earlier siblings" : "Siblings",
+            "• marks lines that are not in every sibling",
+          )
+        : heading(isEarlier ? "Earlier value" : "Value"),
       h(
         "div.values",
-        siblings.map((sibling, at) => siblingCard(sibling, isConflict && at + 1, target, mayWrite)),
+        siblings.map((sibling, at) => siblingCard(sibling, isConflict && at + 1, target)),
       ),
     ],
     values.length > 0 && !isConflict
-      ? h("details.change", h("summary", "Edit or delete"), fields)
+      ? h(
+          "details.change",
+          { open: Boolean(draftOf(name)) },
+          h("summary", "Edit or delete"),
+          fields,
+        )
       : fields,
   );
 }
 
-function siblingCard(sibling, number, target, mayWrite) {
-  const { deleted, lines, text, bytes, content_type: type, is_whole, has_metadata } = sibling;
-  const title = deleted ? "Tombstone" : number ? `Value ${number}` : type;
-  const take = () => {
-    if (deleted) return confirmDelete(target);
-    if (text == null) return confirmStore(target, { body: bytes, type, sources: [sibling] });
-    draft.context = target.key.context;
-    edit({ text, type: undefined, picked: dotOf(sibling) });
+/** Resolve a conflict with one of its siblings. Text goes into the form first. */
+function take(target, sibling) {
+  const { name, key, values, edits } = target;
+  const { deleted, text, content_type: type } = sibling;
+  if (deleted) return confirmDelete(target);
+  if (text == null) return confirmStore(target, { type, sources: [sibling], ignoresDraft: true });
+  const pick = () => {
+    edit(target, { text, type: undefined, picked: dotOf(sibling) });
+    draftOf(name).context = key.context;
+    document.getElementById("value").setCustomValidity("");
     document.getElementById("value").focus();
   };
+  const isTyped = edits.type || (edits.text && !values.some((value) => value.text === edits.text));
+  afterDiscarding(pick, isTyped ? [draftOf(name)] : []);
+}
+
+/** A value with its metadata. With a `number` and a `target`, it can be chosen in a conflict. */
+export function siblingCard(sibling, number, target) {
+  const { deleted, lines, text, content_type: type, is_whole, has_metadata } = sibling;
+  const title = deleted ? "Tombstone" : number ? `Value ${number}` : type;
   return h(
     "article.value",
     h("div", h("h3", title), h("span.muted", `${moment(sibling.modified_at_ms)} UTC`)),
     h(
       "pre",
       { tabindex: 0 },
-      deleted ? h("span.muted", "A client deleted the key.") : shownLines(lines, draft.isCommon),
+      deleted ? h("span.muted", "A client deleted the key.") : shownLines(lines, target?.isCommon),
     ),
-    timeLeft(sibling),
+    !target?.isEarlier && timeLeft(sibling),
     metadataOf(sibling).map((pair) => h("p.note", pair.join(": "))),
     !is_whole &&
       h(
@@ -127,84 +135,82 @@ function siblingCard(sibling, number, target, mayWrite) {
       "div",
       h("span.muted", !deleted && [size(sibling.size_bytes), number && `, ${type}`]),
       number &&
+        target &&
         h(
           "button",
-          { disabled: !mayWrite || !is_whole, onclick: take },
+          {
+            disabled: !(deleted ? target.mayDelete : target.mayWrite),
+            onclick: () => take(target, sibling),
+          },
           text == null ? "Keep this version…" : "Use this value",
         ),
     ),
   );
 }
 
-function form(target, isConflict, mayWrite) {
-  const { key, values } = target;
-  const { base, sources, text, type, ttl, origin } = contents(draft);
-  const isOutdated = draft.context !== key.context && values.length > 0;
+function form(target, isConflict) {
+  const { key, values, context, mayWrite, mayDelete } = target;
+  const { base, sources, text, type, ttl, origin } = contents(target);
+  const isOutdated = context !== key.context && values.length > 0;
+  const field = (name, value) => ({
+    value,
+    disabled: !mayWrite,
+    oninput({ target: input }) {
+      input.form.elements.value.setCustomValidity("");
+      edit(target, { [name]: input.value });
+    },
+  });
   // If a value cannot be edited and no text was entered, only the other fields change.
   const keepsBytes = base && base.text == null && !text;
   const onsubmit = (event) => {
     event.preventDefault();
     const area = event.target.elements.value;
-    const body = keepsBytes ? base.bytes : withLineEnds(text, base?.text);
+    const body = keepsBytes ? null : withLineEnds(text, base?.text);
     const isAsStored = keepsBytes || (body === base?.text && type === base.content_type);
     area.setCustomValidity(isAsStored ? "" : mismatch(text, type));
     const ttlS = ttl === "" ? null : Number(ttl) || Infinity;
-    if (area.reportValidity()) confirmStore(target, { body, type, sources, ttlS, isOutdated });
+    if (area.reportValidity())
+      confirmStore(target, { text: body, type, sources, ttlS, isOutdated });
   };
   const title = isConflict ? "Resolve the conflict" : values.length ? "New value" : "Store a value";
   const rows = Math.max(4, Math.min(text.split("\n").length + 1, 20));
   const note =
     base && base.text == null
-      ? "The stored value cannot be edited here, but you can replace it"
+      ? `${isConflict ? "Value " + (target.siblings.indexOf(base) + 1) : "The stored value"} cannot be edited here. It is kept unless you enter another`
       : isConflict && !isOutdated && origin && `Prefilled with ${origin}`;
   return h(
     "form.editor",
     { onsubmit },
     heading(h("label", { for: "value" }, title), note),
+    h("textarea", { id: "value", rows, spellcheck: "false", ...field("text", text) }),
     h(
-      "fieldset",
-      { disabled: !mayWrite },
-      h("textarea", {
-        id: "value",
-        rows,
-        spellcheck: "false",
-        required: keepsBytes && !base.is_whole,
-        value: text,
-        oninput: (event) => edit({ text: event.target.value }),
-      }),
+      "div.fields",
+      h("label", "Content type", h("input", { required: true, ...field("type", type) })),
       h(
-        "div.fields",
-        h(
-          "label",
-          "Content type",
-          h("input", {
-            value: type,
-            required: true,
-            oninput: (event) => edit({ type: event.target.value }),
-          }),
-        ),
-        h(
-          "label",
-          "TTL (seconds)",
-          h("input", {
-            value: ttl,
-            pattern: "[0-9]{1,9}([.][0-9]{1,3})?",
-            title: "A number of seconds, or 0 for no expiry",
-            placeholder: base ? "unchanged" : "bucket's default",
-            autocomplete: "off",
-            oninput: (event) => edit({ ttl: event.target.value }),
-          }),
-        ),
-        h("button.primary", { disabled: Boolean(key.datatype) }, `${storeLabel(values)}…`),
-        values.length > 0 &&
-          h(
-            "button.danger",
-            { type: "button", onclick: () => confirmDelete(target) },
-            "Delete key…",
-          ),
+        "label",
+        "TTL (seconds)",
+        h("input", {
+          pattern: "[0-9]{1,9}([.][0-9]{1,3})?",
+          title: "A number of seconds, or 0 for no expiry",
+          placeholder: base ? "unchanged" : "bucket's default",
+          autocomplete: "off",
+          ...field("ttl", ttl),
+        }),
       ),
+      h(
+        "button.primary",
+        { disabled: !mayWrite || Boolean(key.datatype) },
+        `${storeLabel(values)}…`,
+      ),
+      values.length > 0 &&
+        h(
+          "button.danger",
+          { type: "button", disabled: !mayDelete, onclick: () => confirmDelete(target) },
+          "Delete key…",
+        ),
     ),
     key.datatype && h("p.note", "A plain object in a bucket of data types can only be deleted."),
-    !mayWrite && h("p.note", "You have read-only access."),
+    !mayWrite && h("p.note", "You may not write to this bucket."),
+    mayWrite && !mayDelete && values.length > 0 && h("p.note", "You may not delete this key."),
   );
 }

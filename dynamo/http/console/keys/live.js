@@ -3,8 +3,10 @@
 
 import { answer, askAgain, whileShown } from "../lib/answers.js";
 import { redraw } from "../lib/dom.js";
-import { readJson, readLines, Unsent } from "../lib/http.js";
+import { draftOf, dropDraft } from "../lib/drafts.js";
+import { readLines, Unsent } from "../lib/http.js";
 import { bucketPath, copiesPath, encode, shortPath } from "../lib/names.js";
+import { readReport } from "./values.js";
 
 const LOAD_INTERVAL_MS = 500;
 const SILENCE_MS = 30_000;
@@ -18,7 +20,12 @@ export const followedKey = (name) =>
 class FollowedKey {
   /** Whether the watch is open, and has sent the key's state. */
   isLive = false;
+  /** Why the watch is not live, once that is known. */
+  failure = null;
+  /** The nodes whose writes the watch may miss. */
+  unreachable = [];
 
+  #name;
   #reportPath;
   #watchPath;
   #connection = null;
@@ -27,15 +34,12 @@ class FollowedKey {
   #loadTimer = null;
   #loadsDue = 0;
   #stamp = 0;
-  #isRequested = true;
-  #hasInput = false;
-  #editedReport = null;
+  #isRequested = false;
 
   constructor(name, signal) {
+    this.#name = name;
     this.#reportPath = copiesPath(name);
     this.#watchPath = `${bucketPath(name)}/watch?key=${encode(name.key)}`;
-    const noteInput = ({ target }) => (this.#hasInput ||= Boolean(target.closest("form.editor")));
-    document.addEventListener("input", noteInput, { signal, capture: true });
     document.addEventListener("visibilitychange", () => this.#connect(), { signal });
     signal.addEventListener("abort", () => this.#disconnect());
     this.#connect();
@@ -43,10 +47,10 @@ class FollowedKey {
 
   /** The cached report, as `answer` returns it. */
   entry() {
-    const load = async (path) => {
+    const load = async () => {
       const isRequested = this.#isRequested;
       this.#isRequested = false;
-      return { ...(await readJson(path)), isRequested };
+      return { ...(await readReport(this.#name)), isRequested };
     };
     return answer(this.#reportPath, { stamp: this.#stamp, load });
   }
@@ -55,10 +59,10 @@ class FollowedKey {
    * The report on which the forms are based. A write must replace only the values that its author
    * has seen, so once the user has begun to edit, only a report that they requested replaces it.
    */
-  reportToEdit(latest, hasDraft) {
-    const isEditing = hasDraft || this.#hasInput;
-    if (!isEditing || latest.isRequested || !this.#editedReport) this.#editedReport = latest;
-    return this.#editedReport;
+  reportToEdit(latest) {
+    const draft = draftOf(this.#name);
+    if (draft && latest.isRequested) draft.key = latest;
+    return draft?.key ?? latest;
   }
 
   refresh = () => {
@@ -68,7 +72,7 @@ class FollowedKey {
   };
 
   finishEditing = () => {
-    this.#hasInput = false;
+    dropDraft(this.#name);
     this.refresh();
   };
 
@@ -85,9 +89,11 @@ class FollowedKey {
     const connection = (this.#connection = new AbortController());
     const failure = await this.#readEvents(connection).catch((error) => error);
     if (connection !== this.#connection) return;
+    if (this.isLive) this.#noteChange(); // the user may have lost the permission to read the key
     this.#disconnect();
+    this.failure = failure?.status ? failure.message : "The connection was lost.";
     redraw();
-    const isRejected = failure?.isFromNode && failure.status < 500 && failure.status !== 429;
+    const isRejected = failure?.code && failure.status < 500 && failure.status !== 429;
     if (isRejected || failure instanceof Unsent) return; // only `refresh` tries again
     this.#retryTimer = setTimeout(() => this.#connect(), this.#retryMs);
     this.#retryMs = Math.min(2 * this.#retryMs, RETRY_MAX_MS);
@@ -96,7 +102,6 @@ class FollowedKey {
   async #readEvents(connection) {
     const abortAfterSilence = () => setTimeout(() => connection.abort(), SILENCE_MS);
     let silenceTimer = abortAfterSilence();
-    let unreachable = "";
     try {
       // `EventSource` cannot send the login.
       for await (const line of readLines(this.#watchPath, connection.signal)) {
@@ -104,10 +109,11 @@ class FollowedKey {
         silenceTimer = abortAfterSilence();
         const event = JSON.parse(line);
         if (event.unreachable) {
-          if (unreachable !== event.unreachable.join()) this.#noteChange();
-          unreachable = event.unreachable.join();
+          if (this.unreachable.join() !== event.unreachable.join()) this.#noteChange();
+          this.unreachable = event.unreachable;
         } else if ("key" in event || "key_base64" in event) {
           this.isLive = !event.error;
+          this.failure = event.explanation ?? event.error;
           this.#retryMs = RETRY_MIN_MS;
           this.#noteChange();
         }

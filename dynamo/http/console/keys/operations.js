@@ -3,6 +3,7 @@
 
 import { confirmChange } from "../lib/confirm.js";
 import { h, redraw } from "../lib/dom.js";
+import { draftOf, edit } from "../lib/drafts.js";
 import { duration } from "../lib/format.js";
 import { bucketPath, encode, label } from "../lib/names.js";
 import { CHANGED, currentState, secondsLeft, ttlQuery } from "./changes.js";
@@ -74,7 +75,7 @@ async function planOperation(target, kind, [, bodyOf, suffix], given) {
   const now = await currentState(target);
   const values = now.siblings.filter(isAlive);
   if (!values.length && shown.siblings.some(isAlive))
-    return { refusal: "The key was deleted or has expired. Close this dialog, and click Refresh." };
+    return { refusal: `${now.absence} Close this dialog, and click Refresh.` };
   const entry = suffix == null ? null : entryOf(now.key, given[0] + suffix);
   const isOverwrite = kind === "string" || suffix != null;
   const isKnown =
@@ -112,22 +113,21 @@ async function planOperation(target, kind, [, bodyOf, suffix], given) {
 }
 
 /** `value` is a result of `opened`, or null if the key has no value. */
-export function operationForm(target, kind, value, mayWrite) {
+export function operationForm(target, kind, value) {
+  const { name, mayWrite } = target;
   const operations = OPERATIONS[kind];
   if (!operations) return null;
   const action = Object.hasOwn(operations, chosen) ? chosen : Object.keys(operations)[0];
   const [labels] = operations[action];
   const onsubmit = (event) => {
     event.preventDefault();
-    const form = event.target;
-    const given = new FormData(form).getAll("given");
+    const given = new FormData(event.target).getAll("given");
     if (kind === "string") given[0] = withLineEnds(given[0], value.text);
     const onDone = () => {
-      if (kind === "string") form.reset(); // the field follows the stored text again
       target.onChanged();
       return "Updated.";
     };
-    confirmChange(`Update ${label(target.name)}?`, async () => ({
+    confirmChange(`Update ${label(name)}?`, async () => ({
       ...(await planOperation(target, kind, operations[action], given)),
       onDone,
     }));
@@ -148,18 +148,23 @@ export function operationForm(target, kind, value, mayWrite) {
       { disabled: !mayWrite },
       Object.keys(operations).length > 1 &&
         h("label", "Operation", h("select", { onchange }, Object.keys(operations).map(option))),
-      labels.map((one) => input(one, kind === "string" && (value.text ?? ""))),
+      labels.map((one) => input(target, one, kind === "string" && (value.text ?? ""))),
       h("button.primary", `${action}…`),
     ),
-    !mayWrite && h("p.note", "You have read-only access."),
+    !mayWrite && h("p.note", "You may not write to this bucket."),
   );
 }
 
-function input(title, stored) {
-  const common = { name: "given", spellcheck: "false", autocomplete: "off" };
-  // The stored text is only the field's default value, so it never replaces what the user has typed.
-  if (stored !== false)
-    return h("label.whole", title, h("textarea", { ...common, rows: 4 }, stored));
+/** `stored` is the text of a Redis string, which the field shows until the user types. */
+function input(target, title, stored) {
+  const common = {
+    name: "given",
+    spellcheck: "false",
+    autocomplete: "off",
+    value: draftOf(target.name)?.edits[title] ?? (stored || ""),
+    oninput: (event) => edit(target, { [title]: event.target.value }),
+  };
+  if (stored !== false) return h("label.whole", title, h("textarea", { ...common, rows: 4 }));
   const [pattern, hint] = FORMATS[title] ?? [];
   return h(
     "label",

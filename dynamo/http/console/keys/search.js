@@ -1,12 +1,13 @@
-// Paginated search for a bucket's keys, by prefix or by index.
+// Paginated search for a bucket's keys: by prefix, by index, or for conflicts.
 
 import { answer } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
-import { duration, many, size } from "../lib/format.js";
-import { readJson, readNames, send } from "../lib/http.js";
-import { asHeader, bucketLabel, bucketPath, encode, keysPath } from "../lib/names.js";
-import { caveat, columns, heading, keyLink } from "../lib/widgets.js";
-import { KIND_NAMES } from "./datatype.js";
+import { many } from "../lib/format.js";
+import { readJson, readNames } from "../lib/http.js";
+import { bucketLabel, bucketPath, encode, keysPath } from "../lib/names.js";
+import { caveat, heading } from "../lib/widgets.js";
+import { conflictSearch } from "./conflicts.js";
+import { keyTable, readFacts } from "./rows.js";
 
 const PAGE = 50;
 const PAGES_MAX = 20;
@@ -17,7 +18,12 @@ const END = "%FF";
 
 const NOTHING = { by: "key", prefix: "", field: "", first: "", last: "" };
 
+const CONFLICTS = "#keys/conflicts";
+
 let search = null;
+
+/** This choice is in the URL, so that other views can link to it, and it applies to any bucket. */
+export const isConflictSearch = () => location.hash === CONFLICTS;
 
 function searchIn(bucket) {
   const id = bucketPath(bucket);
@@ -51,8 +57,17 @@ function change(changes, of = search) {
   redraw();
 }
 
-export function keySearch(bucket, whenEmpty) {
-  const { typed, asked, pages, look } = searchIn(bucket);
+function searchBy(by) {
+  location.hash = by === "conflicts" ? CONFLICTS : "keys";
+  if (by !== "conflicts") type({ by }, 0);
+}
+
+export function keySearch(bucket, health, whenEmpty) {
+  const { id, typed, asked, pages, look } = searchIn(bucket);
+  if (isConflictSearch()) {
+    const fields = form({ ...typed, by: "conflicts" });
+    return h("section.wide", { key: id }, conflictSearch(bucket, asked.prefix, fields, health));
+  }
   const where = `in ${bucketLabel(bucket)}`;
   const lack = asked.by === "index" && lacking(asked);
   const entries = lack ? [] : pagesOf(bucket, asked);
@@ -66,10 +81,10 @@ export function keySearch(bucket, whenEmpty) {
   const title = !rows.length && !data ? "Keys" : hasMore ? `First ${counted}` : counted;
   return h(
     "section.wide",
-    { key: search.id },
+    { key: id },
     heading(h("span", { "aria-live": "polite" }, `${title} ${where}`)),
     form(typed),
-    rows.length > 0 && table(bucket, rows),
+    keyTable(bucket, rows),
     lack ? h("p.note", lack) : (error || !rows.length) && caveat(entries.at(-1)),
     data &&
       !rows.length &&
@@ -117,11 +132,11 @@ function form({ by, prefix, field, first, last }) {
       "Search by",
       h(
         "select",
-        { onchange: (event) => type({ by: event.target.value }, 0) },
-        ["key", "index"].map((one) => h("option", { selected: one === by }, one)),
+        { onchange: (event) => searchBy(event.target.value) },
+        ["key", "index", "conflicts"].map((one) => h("option", { selected: one === by }, one)),
       ),
     ),
-    by === "key"
+    by !== "index"
       ? input("Key prefix", "prefix", prefix)
       : [
           input("Field", "field", field, "user_bin"),
@@ -174,60 +189,9 @@ async function page(path, bucket, { by, prefix }) {
     by === "key" && error.status === 403 ? listed() : Promise.reject(error);
   const found = await readJson(path).catch(orListed);
   const pairs = found.results?.flatMap(Object.entries) ?? found.keys.map((key) => [null, key]);
-  const facts = await factsOf(bucket, pairs).catch(() => []); // the user may list, but not read
-  return { ...found, rows: pairs.map(([term, key], at) => ({ term, key, ...facts[at] })) };
-}
-
-/** Read each key to get its type, size and expiry. */
-async function factsOf(bucket, pairs) {
-  if (!pairs.length) return [];
-  const keys = pairs.map(([, key]) => ({ key_base64: btoa(asHeader(key)) }));
-  const path = `${bucketPath(bucket)}/bulk/get`;
-  const response = await send({ path, method: "POST", body: JSON.stringify({ keys }) });
-  return (await response.json()).results.map(({ status, values = [] }) => {
-    const live = values.filter((value) => !value.deleted);
-    if (!live.length) return { kind: { 404: "not found", 413: "too large to list" }[status] };
-    const endsMs = Date.now() + 1000 * Math.max(...live.map((value) => value.ttl_s || Infinity));
-    if (live[0].content_type === "application/riak_summary") {
-      const [, type, count] = /^\{"type":"(\w+)","count":(\d+)\}$/.exec(live[0].value) ?? [];
-      if (type) return { kind: `${KIND_NAMES[type] ?? type} of ${many(+count, "member")}`, endsMs };
-    }
-    const bytes = ({ value, value_base64 }) =>
-      value_base64 ? atob(value_base64).length : new Blob([value ?? ""]).size;
-    return {
-      kind: values.length > 1 ? conflictOf(values, live) : kindOf(live[0].content_type, bucket),
-      sizeBytes: live.reduce((total, value) => total + bytes(value), 0),
-      endsMs,
-    };
-  });
-}
-
-const conflictOf = (values, live) =>
-  `${values.length} siblings${live.length < values.length ? `, ${values.length - live.length} deleted` : ""}`;
-
-function kindOf(contentType, { bucket_type }) {
-  const [, datatype] = /^application\/riak_(\w+)$/.exec(contentType) ?? [];
-  if (datatype) return KIND_NAMES[datatype] ?? datatype;
-  const isString = bucket_type === "redis" && contentType === "application/octet-stream";
-  return isString ? "string" : contentType.split(";")[0];
-}
-
-function table(bucket, rows) {
-  const hasTerms = rows[0].term != null;
-  const left = (ms) => (ms === Infinity ? "" : ms > 0 ? duration(ms) : "expired");
-  const row = ({ term, key, kind, sizeBytes, endsMs }) =>
-    h(
-      "tr",
-      { key: JSON.stringify([term, key]) },
-      h("th", { scope: "row" }, keyLink({ ...bucket, key }, key)),
-      hasTerms && h("td", { "data-name": "term" }, h("bdi", term)),
-      h("td.muted", kind),
-      h("td.num", sizeBytes != null && size(sizeBytes)),
-      h("td.num", { "data-name": "expires in" }, endsMs != null && left(endsMs - Date.now())),
-    );
-  return h(
-    "table.stacking.found",
-    columns(["Key", ...(hasTerms ? ["Term"] : []), "Type"], ["Size", "Expires in"]),
-    h("tbody", rows.map(row)),
+  const facts = await readFacts(
+    bucket,
+    pairs.map(([, key]) => key),
   );
+  return { ...found, rows: pairs.map(([term, key], at) => ({ term, key, ...facts[at] })) };
 }

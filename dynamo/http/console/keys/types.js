@@ -46,7 +46,9 @@ export function bucketTypes(current, mayWrite, choose) {
             ),
           ],
     );
-  return card("Bucket types", answer(PATH, { everyS: 10 }), ({ types }) => [
+  const entry = answer(PATH, { everyS: 10 });
+  if (entry.error?.status === 403) return null;
+  return card("Bucket types", entry, ({ types }) => [
     heading(many(types.length, "bucket type")),
     h("ul.picks", types.map(item)),
     h("details.change", h("summary", "Create a bucket type"), form(mayWrite)),

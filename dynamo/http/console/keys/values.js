@@ -3,6 +3,8 @@
 
 import { h } from "../lib/dom.js";
 import { duration, many } from "../lib/format.js";
+import { readJson } from "../lib/http.js";
+import { bytesOf, copiesPath } from "../lib/names.js";
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
 const LINE_END = /\r\n|\r|\n/g;
@@ -36,19 +38,26 @@ export function mismatch(text, type) {
 export const hasExpired = (sibling) => sibling.expires_in_ms === 0;
 export const isAlive = (sibling) => !sibling.deleted && !hasExpired(sibling);
 
-export const expiryOf = ({ expires_in_ms: leftMs }) =>
-  leftMs == null ? null : Date.now() + leftMs;
+/** Read all copies of a key. Each sibling gets `expiresAtMs`, a time on the browser's clock. */
+export async function readReport(name) {
+  const report = await readJson(copiesPath(name));
+  for (const sibling of report.siblings)
+    sibling.expiresAtMs = sibling.expires_in_ms == null ? null : Date.now() + sibling.expires_in_ms;
+  return report;
+}
 
-export const timeLeft = ({ expires_in_ms: leftMs }) =>
-  leftMs > 0 && h("p.note", `Expires in ${duration(leftMs)}`);
+export function timeLeft({ expiresAtMs }) {
+  if (!expiresAtMs) return null;
+  const leftMs = expiresAtMs - Date.now();
+  return h("p.note", leftMs > 0 ? `Expires in ${duration(leftMs)}` : "This TTL has run out.");
+}
 
 /** A sibling with its `bytes`, its `lines` to show, and its `text` if that can be edited. */
 export function opened(sibling, bytes = bytesOf(sibling.body_base64)) {
   const text = sibling.content_encoding ? null : textOf(bytes, sibling.is_whole);
   const lines = text == null ? hexLines(bytes) : linesOf(text, sibling.content_type);
   const isEditable = sibling.is_whole && isAlive(sibling);
-  const expiresAtMs = expiryOf(sibling);
-  return { ...sibling, bytes, lines, expiresAtMs, text: isEditable ? text : null };
+  return { ...sibling, bytes, lines, text: isEditable ? text : null };
 }
 
 /** The siblings of a report that have not expired, as `opened` returns them. */
@@ -72,8 +81,6 @@ export function withLineEnds(text, original) {
     .map(([id, line], at) => (at < lines.length - 1 ? line + end(id, at) : line))
     .join("");
 }
-
-const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 
 /** Render the first lines of a value, highlighting those that are not common to all siblings. */
 export const shownLines = (lines, isCommon = () => true) => [

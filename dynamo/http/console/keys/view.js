@@ -1,14 +1,16 @@
 // The keys view: each node's replica of a key, or the bucket list if no key is selected.
 
 import { h } from "../lib/dom.js";
+import { draftList } from "../lib/drafts.js";
 import { clock, duration, listed, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
 import { caveat, columns, heading, isolated, keyField, sign } from "../lib/widgets.js";
 import { bucketLists, chosenBucket, searchByPrefix } from "./buckets.js";
 import { datatypeOf, datatypeView, takesOperations } from "./datatype.js";
-import { editor, hasDraft } from "./editor.js";
+import { editor, siblingCard } from "./editor.js";
+import { rightsTo } from "./grants.js";
 import { followedKey } from "./live.js";
-import { hasExpired, isAlive, opened, shownLines } from "./values.js";
+import { hasExpired, isAlive, unexpired } from "./values.js";
 
 export function keysView(page) {
   const { name } = page;
@@ -17,52 +19,64 @@ export function keysView(page) {
     within: name ?? chosenBucket(),
     onPrefix: searchByPrefix,
   });
-  if (!name) return [field, h("h1.unseen", "Keys"), bucketLists(page)];
+  if (!name) return [field, h("h1.unseen", "Keys"), bucketLists(page), draftList()];
   const entry = followed.entry();
   const key = entry.data;
-  const edited = key && followed.reportToEdit(key, hasDraft(name));
-  const values = () =>
-    (takesOperations(name, edited) ? datatypeView : editor)(page, edited, followed.finishEditing);
+  const edited = key && followed.reportToEdit(key);
+  const living = (report) => report.siblings.filter(isAlive).length;
+  const isEarlier = key && (key.context !== edited.context || living(key) !== living(edited));
+  const values = () => {
+    const target = { name, key: edited, isEarlier, onChanged: followed.finishEditing };
+    return (takesOperations(name, edited) ? datatypeView : editor)({
+      ...target,
+      ...rightsTo(page),
+    });
+  };
   return [
     field,
     isolated("Key", () => summary(entry, page, followed)),
+    isEarlier && isolated("Changes", () => newerValues(key)),
     key && isolated("Values", values),
-    key?.context !== edited?.context && isolated("Changes", () => newerValues(key)),
+    draftList(),
     key && isolated("Replicas", () => replicas(key, page)),
   ];
 }
 
-function summary(entry, { name, health }, { isLive, refresh }) {
+function summary(entry, { name, health }, followed) {
   const key = entry.data;
   return h(
     "section",
     h("h1", { "aria-live": "polite" }, h("bdi", label(name)), key && ` ${headline(key)}`),
     key && h("p.lead", remarks(key, health)),
-    key &&
+    caveat(entry),
+    (key || entry.error) &&
       h(
         "p.note",
-        isLive && !entry.error && "Following changes live. ",
-        `Loaded ${duration(performance.now() - entry.receivedMs)} ago. `,
-        h("button.link", { onclick: refresh }, "Refresh"),
+        !entry.error && liveness(followed),
+        key && `Loaded ${duration(performance.now() - entry.receivedMs)} ago. `,
+        h("button.link", { onclick: followed.refresh }, "Refresh"),
       ),
-    caveat(entry),
   );
+}
+
+function liveness({ isLive, failure, unreachable }) {
+  if (!isLive) return failure && `Changes are not shown live (${failure.replace(/\.$/, "")}). `;
+  return `Following changes live${unreachable.length ? `, except on ${listed(unreachable)}` : ""}. `;
 }
 
 /** What other clients have written since the user began to edit. */
 function newerValues(key) {
-  const card = (sibling) =>
-    h("article.value", h("pre", { tabindex: 0 }, shownLines(opened(sibling).lines)));
+  const siblings = unexpired(key);
+  const card = (sibling, at) => siblingCard(sibling, siblings.length > 1 && at + 1);
   return h(
-    "section.newer",
+    "section.newer.state.warn",
     heading("Changed while you were editing"),
     h(
-      "p.note",
+      "p",
       { role: "status" },
-      sign("warn", `The key ${headline(key)}.`),
-      " The form above is based on the earlier version. Click Refresh to base it on this one.",
+      "Your draft below is based on the earlier version. Click Refresh to base it on this one.",
     ),
-    h("div.values", key.siblings.filter(isAlive).map(card)),
+    h("div.values", siblings.map(card)),
   );
 }
 
@@ -82,8 +96,10 @@ function replicas({ partition, copies }, { name, health }) {
   );
 }
 
-function headline({ siblings, clock, allow_mult }) {
+function headline({ siblings, copies, clock, allow_mult }) {
   const values = siblings.filter(isAlive).length;
+  const isKnown = copies.some(({ role, standing }) => role === "primary" && standing !== "unknown");
+  if (!clock.length && !isKnown) return "could not be read: none of its primaries responded";
   // Absence is never certain: `copies` omits unresponsive nodes that may hold an earlier hint.
   if (!clock.length) return "was not found on any node that responded";
   const datatype = datatypeOf({ siblings });
@@ -96,7 +112,8 @@ function headline({ siblings, clock, allow_mult }) {
 
 function remarks({ siblings, copies, clock, allow_mult }, health) {
   const isFound = clock.length > 0;
-  const nodes = (holds) => copies.filter(holds).map((copy) => copy.node);
+  // A node has two copies if it is a primary and also stands in for another one.
+  const nodes = (holds) => [...new Set(copies.filter(holds).map((copy) => copy.node))];
   const silent = nodes((copy) => copy.standing === "unknown");
   const silentOthers = health.nodes
     .filter(({ node, vitals }) => !vitals && !copies.some((copy) => copy.node === node))
@@ -107,10 +124,10 @@ function remarks({ siblings, copies, clock, allow_mult }, health) {
     (copy) =>
       copy.standing === "behind" ||
       (isFound && copy.standing === "missing" && copy.role === "primary"),
-  );
+  ).filter((node) => !newest.includes(node));
   return [
     !isFound && "The nodes below are responsible for this key. ",
-    siblings.length > 1 && [
+    siblings.filter((sibling) => !hasExpired(sibling)).length > 1 && [
       "Clients wrote this key concurrently; ",
       datatypeOf({ siblings })
         ? "reads merge the versions. "
@@ -120,6 +137,7 @@ function remarks({ siblings, copies, clock, allow_mult }, health) {
     ],
     behind.length > 0 &&
       `${listed(behind)} ${behind.length > 1 ? "are" : "is"} out of date and will be repaired automatically. `,
+    !behind.length && newest.length === 1 && `Only ${newest[0]} is known to have it. `,
     !behind.length && newest.length > 1 && `The ${newest.length} replicas found are in sync. `,
     silent.length > 0 && `The contents of ${listed(silent)} are unknown. `,
     silentOthers.length > 0 &&

@@ -10,7 +10,7 @@ const entries = new Map();
 
 /**
  * The cached state of a path: `{ data, error, receivedMs }`. After an error, `data` keeps its last
- * value. The path is fetched again after `everyS`, or when `stamp` changes.
+ * value, unless access is denied. The path is fetched again after `everyS`, or when `stamp` changes.
  */
 export function answer(path, { everyS = Infinity, stamp, load = readJson } = {}) {
   if (!entries.has(path)) entries.set(path, { dueMs: 0 });
@@ -28,6 +28,7 @@ async function fill(entry, loading) {
     Object.assign(entry, { data: await loading, error: null, receivedMs: performance.now() });
   } catch (error) {
     entry.error = error;
+    if (error.status === 403) entry.data = undefined;
     if (error.status === 0) entry.dueMs = Math.min(entry.dueMs, performance.now() + RETRY_MS);
   }
   entry.isAsked = false;

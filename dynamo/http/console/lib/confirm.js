@@ -8,6 +8,9 @@ import { sign } from "./widgets.js";
 const TOAST_MS = 8000;
 const REVISED = "The state changed while this dialog was open. Review the change again.";
 
+/** These rejections do not depend on the stored data, so they apply to every copy of a request. */
+const UNCONDITIONAL_CODES = ["bad-request", "permission-denied", "cross-site-request"];
+
 const dialog = document.querySelector("dialog");
 const toast = document.getElementById("toast");
 let toastTimer;
@@ -78,7 +81,7 @@ export async function confirmChange(title, plan) {
         explanation,
         requests.map((request) => h("pre", asText(request))),
         word && h("label", `Type ${word} to confirm`, h("input", { autocomplete: "off", oninput })),
-        failure && alert(sign("bad", outcome(failure, sent)), " ", failure.message),
+        failure && alert(sign("bad", outcome(failure, sent)), h("br"), failure.message),
         h(
           "div.actions",
           h(
@@ -110,7 +113,8 @@ function outcome(failure, sent) {
     sent
       ? `Request ${sent + 1} was rejected, but the earlier requests succeeded. `
       : "The request was rejected. ",
-    "If the browser sent it twice, the first attempt may have taken effect. Check the current state before you retry.",
+    !UNCONDITIONAL_CODES.includes(failure.code) &&
+      "If the browser sent it twice, the first attempt may have taken effect.",
   ];
 }
 

@@ -1,7 +1,14 @@
 // Requests to the node that served the page.
 
+import { asHeader } from "./names.js";
+
 const ROOT = new URL("../..", import.meta.url).href.slice(0, -1);
 const TIMEOUT_MS = 25_000;
+
+/** The node's responses to a failed condition have only Riak's status phrase. */
+const CONDITION_CODES = ["modified", "condition-failed"];
+const CONDITION_FAILED =
+  "The key is no longer as this page shows it, or that version cannot be reached. Close this dialog, click Refresh, and review the key.";
 
 export const url = (path) => ROOT + path;
 
@@ -53,7 +60,8 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
   }
   const signal = options.signal ?? AbortSignal.timeout(timeoutMs);
   // X-Requested-With stops a 401 from opening the browser's login dialog, which has no logout.
-  const sent = [["X-Requested-With", "console"], ...(options.headers ?? [])];
+  const sent = [["X-Requested-With", "console"]];
+  for (const [name, text] of options.headers ?? []) sent.push([name, asHeader(text)]);
   if (as) sent.push(["Authorization", as.authorization]);
   const request = { ...options, headers: sent, signal, cache: "no-store" };
   const response = await fetch(url(path), request).catch(() => {
@@ -62,15 +70,23 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
   if (response.ok) return response;
   const { status, statusText, headers } = response;
   if (status === 401 && login && as === login) logOut();
-  const text = (await response.text()).trim().slice(0, 500);
   const stated = headers.get("X-Dynamo-Definite");
-  const reason = !text || text.startsWith("<") ? statusText : text;
   const definite = stated ? stated === "true" : status < 500;
+  const code = headers.get("X-Dynamo-Error");
+  const explanation = headers.get("X-Dynamo-Explanation") ?? "";
+  const body = (await response.text()).replace(explanation, "").trim().slice(0, 500);
+  const text = body.startsWith("<") ? "" : body;
+  const detail = text || (CONDITION_CODES.includes(code) ? CONDITION_FAILED : statusText);
+  const reason = explanation ? `${explanation} (${detail})` : detail;
+  const isFromStandIns = headers.get("X-Dynamo-Primaries") === "0";
   const failure = new Failure(`${status}: ${reason}`, status, definite);
-  throw Object.assign(failure, { isFromNode: headers.has("X-Dynamo-Error") });
+  throw Object.assign(failure, { code, isFromStandIns });
 }
 
-export const readJson = async (path, timeoutMs) => (await send({ path, timeoutMs })).json();
+export async function readJson(path, timeoutMs = TIMEOUT_MS, cancelled) {
+  const signal = cancelled && AbortSignal.any([cancelled, AbortSignal.timeout(timeoutMs)]);
+  return (await send({ path, timeoutMs, signal })).json();
+}
 
 /** Yield the lines of a streamed response. It has no timeout, and is closed through `signal`. */
 export async function* readLines(path, signal) {

@@ -29,6 +29,12 @@ export function decode(part) {
 export const asHeader = (text) =>
   encode(text).replace(/%(..)/g, (_, hex) => String.fromCharCode(byteOf(hex)));
 
+export const bytesOf = (base64) => Uint8Array.from(atob(base64), (one) => one.charCodeAt(0));
+
+/** The name whose bytes have this Base64 encoding. */
+export const fromBase64 = (base64) =>
+  decode([...bytesOf(base64)].map((byte) => `%${byte.toString(16).padStart(2, "0")}`).join(""));
+
 const isTyped = (name) => name.bucket_type !== "default";
 const parts = (name) => [name.bucket_type, name.bucket, name.key].slice(isTyped(name) ? 0 : 1);
 
