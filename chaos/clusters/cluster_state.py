@@ -16,6 +16,7 @@ from chaos.faults.links import unanswered_pairs
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import DEFAULTS
 from dynamo.core.quorums.quorum import quorum_to_replica_count
+from dynamo.core.reports.wording import subject_and_verb
 
 Pair = tuple[str, str]
 
@@ -173,10 +174,21 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             others=[*self.others, *sentences],
         )
 
+    def _absent_nodes_by_state(self) -> dict[str, list[str]]:
+        return _grouped(
+            (node.state, name) for name, node in self.nodes.items() if node.state != "serving"
+        )
+
+    def describe_absent_nodes(self) -> str:
+        """A clause such as "n1 and n2 are paused"; "" if all nodes are serving."""
+        return ", and ".join(
+            f"{subject_and_verb(names, 'is', 'are')} {'down' if state == 'died' else state}"
+            for state, names in self._absent_nodes_by_state().items()
+        )
+
     def describe_faults(self) -> list[str]:
         """A short description of each active fault."""
-        down = _grouped((node.state, name) for name, node in self.nodes.items())
-        down.pop("serving", None)
+        down = self._absent_nodes_by_state()
         both = [(a, b) for a, b in self.cuts if (b, a) in self.cuts]
         slow = _grouped(
             ((ms, "between {} and {}" if (b, a, ms) in self.delays else "from {} to {}"), (a, b))

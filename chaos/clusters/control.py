@@ -18,7 +18,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 from msgspec import structs
 
@@ -29,14 +29,14 @@ from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.clusters.real.conflicts import describe_conflicts
 from chaos.clusters.real.startup import ADDED_NODES_MAX, reset_cluster, start_proxied_cluster
 from chaos.clusters.rebalancing import Primaries, Rebalancing
-from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
+from chaos.errors import ClusterError, LabError, MeshError, ServerMissing, SettingError
 from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import Link
 from chaos.faults.switches import Switches, command_word, describe_mechanisms, describe_switches
 from dynamo.client.client import Client
-from dynamo.core.reports.wording import pluralize
+from dynamo.core.reports.wording import list_nodes, pluralize
 from dynamo.credentials import NO_LOGIN
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local.cluster_directory import NODES_DEFAULT
@@ -46,6 +46,7 @@ from dynamo.settings.schema import NodeConfig
 
 _LOCK_WAIT_S_MAX: Final = 60.0
 _IN_FLIGHT_S_MAX: Final = 2.0  # for writes and repairs that are already on their way
+_LATE_START_POLL_S: Final = 1.0
 _HISTORY_MAX: Final = 50
 _UNCOUNTED_KINDS: Final = {"wipe", "old-disk", "pause"}
 _REPAIR_FIGURES: Final = (
@@ -59,6 +60,14 @@ ON_CHANGE_APPLIED: Final = ContextVar[Callable[[], object]]("on_change", default
 """A callback that runs once a fault or repair is applied, before the nodes have noticed it."""
 
 
+class FinishedCommand(NamedTuple):
+    """An operation as a shell command, and its result line or error."""
+
+    command: str
+    message: str
+    failed: bool = False
+
+
 class ClusterControl:
     """A cluster of real nodes (n1, n2, ...). Start it with `async with`.
 
@@ -67,7 +76,7 @@ class ClusterControl:
     `ClusterError` if the nodes have not noticed a change in time.
 
     Attributes:
-        history: the latest operations, each as its shell command and its result line.
+        history: the latest operations.
         observer: queries the running nodes directly, bypassing the proxies.
         proxy_name: the server that carries the links, such as "Toxiproxy".
         proxy_url: the address of that server's HTTP API.
@@ -101,7 +110,7 @@ class ClusterControl:
         """
         self.data_dir = data_dir
         self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_NODES_MAX)
-        self.history: deque[tuple[str, str]] = deque(maxlen=_HISTORY_MAX)
+        self.history: deque[FinishedCommand] = deque(maxlen=_HISTORY_MAX)
         self._cluster_context = start_proxied_cluster(
             data_dir,
             nodes=nodes,
@@ -125,6 +134,9 @@ class ClusterControl:
         self._proxied = await self._stack.enter_async_context(self._cluster_context)
         self._local, self._mesh, self.observer, self.proxy_name, self.proxy_url = self._proxied
         self._cluster = self._proxied.make_cluster()
+        watcher = asyncio.create_task(self._watch_late_starts())
+        self._stack.push_async_callback(asyncio.wait, [watcher])
+        self._stack.callback(watcher.cancel)
         return self
 
     async def __aexit__(self, *raised: Any) -> None:  # noqa: ANN401  passed on as it is
@@ -197,18 +209,26 @@ class ClusterControl:
     async def describe(self) -> str:
         """Describe in one line the active faults, and where quorums can still be reached."""
         await self.check_proxies()
-        state = self.current_state().with_peer_reports(await self._read_peers_up())
+        peers_up = await self._read_peers_up()
+        state = self.current_state().with_peer_reports(peers_up)
+        silent = [node for node in state.serving_nodes if node not in peers_up]
         refilling = await self.observer.find_refilling_nodes(state.serving_nodes)
         state = structs.replace(
             state,
-            others=[*state.others, *(f"{node} is being rebuilt" for node in refilling)],
+            others=[
+                *state.others,
+                *(f"{node} did not respond" for node in silent),
+                *(f"{node} is being rebuilt" for node in refilling),
+            ],
             bad_disks=[*state.bad_disks, *refilling],
         )
         faults = "; ".join(state.describe_faults()) or "All nodes can reach each other"
         if not state.serving_nodes:
             return f"{faults}. No node is serving requests."
-        primaries = await self.observer.read_partition_primaries(state.serving_nodes[0])
-        properties = await self.observer.read_default_properties(state.serving_nodes[0])
+        if not peers_up:
+            return f"{faults}. The available quorums are not known."
+        primaries = await self.observer.read_partition_primaries(min(peers_up))
+        properties = await self.observer.read_default_properties(min(peers_up))
         quorums = state.describe_reachable_quorums(primaries, properties)
         removal = self._cluster.outside_changes.describe_removal(self.proxy_url)
         return " ".join([f"{faults}.", quorums, *removal])
@@ -269,7 +289,18 @@ class ClusterControl:
         """
         async with self._one_at_a_time():
             self._cluster.faults.end_between(source, target, self.nodes, self._cluster.clients)
-            return self._record(f"heal {source} {target}", await self._repair(heals_links=True))
+            description = await self._repair(heals_links=True)
+            absent = [
+                node.name
+                for node in self.nodes.values()
+                if node.state not in (ProcessState.SERVING, ProcessState.STARTING)
+            ]
+            if absent:
+                description += (
+                    f" To bring back {list_nodes(absent)}, click start in the dashboard's table, or"
+                    " run `dynamo demo start`."
+                )
+            return self._record(f"heal {source} {target}", description)
 
     async def start(self, nodes: str = "") -> str:
         """Restart or resume these nodes (by default all), and wait for hinted handoff."""
@@ -303,6 +334,8 @@ class ClusterControl:
             counts = (
                 f"{pluralize(by_trees, 'repair')} by anti-entropy and {by_reads} by read repair"
             )
+            if len(after) < len(self.nodes):
+                counts = f"at least {counts}"
             if not self.repairs["hinted_handoff"] and await self._count_pending_hints():
                 description += (
                     f" The primaries are equal after {counts}, but the hints may hold other writes"
@@ -327,7 +360,9 @@ class ClusterControl:
             return await self.observer.has_equal_trees(nodes[0])
 
         is_rebuilt = await wait_until(are_rebuilt, within_s=self._cluster.wait_s_max)
-        if is_rebuilt and not await wait_until(are_equal, within_s=_IN_FLIGHT_S_MAX):
+        if not is_rebuilt or await wait_until(are_equal, within_s=_IN_FLIGHT_S_MAX):
+            return
+        if not await self.observer.compare_trees(nodes[0]):  # raises if that is not known
             raise ClusterError(
                 f"{description} Some replicas still differ; enable anti-entropy to repair them."
             )
@@ -478,8 +513,29 @@ class ClusterControl:
         if self._cluster.outside_changes.blocks_traffic:
             raise ClusterError("the cluster cannot settle, because some links are blocked")
 
+    async def _watch_late_starts(self) -> None:
+        """Notice the nodes that begin to serve after their command has stopped waiting for them."""
+        while True:
+            await asyncio.sleep(_LATE_START_POLL_S)
+            for name, node in self.nodes.items():
+                if node.state is ProcessState.STARTING and not self._lock.locked():
+                    with suppress(DynamoError, LabError):  # the next pass tries again
+                        await self.observer.client(name).ping()
+                        await self._finish_start(node)
+
+    async def _finish_start(self, node: NodeProcess) -> None:
+        async with self._lock:
+            if node.state is ProcessState.STARTING:
+                await self._cluster.apply_faults([node.name])
+                if node in self._serving:
+                    self._record(f"start {node.name}", f"{node.name} has now started.")
+
+    def record_failure(self, words: str, error: Exception) -> None:
+        """Add a failed command to `history`, since it may have changed the cluster."""
+        self.history.append(FinishedCommand(f"dynamo demo {words}", str(error), failed=True))
+
     def _record(self, words: str, description: str) -> str:
-        self.history.append((f"dynamo demo {words}".rstrip(), description))
+        self.history.append(FinishedCommand(f"dynamo demo {words}".rstrip(), description))
         self._say(f"{words.split()[0]}: {description}")
         return description
 
@@ -515,32 +571,35 @@ class ClusterControl:
         if reports_conflicts and not all(self.repairs.values()):
             lines.append("Replicas may be stale, and were not checked for conflicts.")
         elif reports_conflicts and len(state.split_sides) == 1:
-            lines.append(await describe_conflicts(self.observer.client(state.serving_nodes[0])))
+            client = self.observer.client(state.serving_nodes[0])
+            lines.append(await describe_conflicts(client, state.describe_absent_nodes()))
         return " ".join(lines)
 
     async def _wait_for_hints(self) -> list[str]:
         """Wait for hinted handoff if it is enabled, and report the delivered and pending hints."""
         await self._cluster.wait_for_handoff()
         delivered = await self._poll_delivered_hints()
-        lines = [f"{pluralize(delivered, 'hint was', 'hints were')} delivered."]
+        lines = [f"{pluralize(sum(delivered.values()), 'hint was', 'hints were')} delivered."]
         if waiting := await self._count_pending_hints():
             lines.append(f"{pluralize(waiting, 'hint is', 'hints are')} still pending.")
+        if unknown := self.nodes.keys() - delivered.keys():
+            lines.append(f"Hints held by {list_nodes(unknown)} could not be counted.")
         return lines
 
     async def _count_pending_hints(self) -> int:
         held = [await self.observer.count_hints(node.name) for node in self._serving]
         return sum(sum(counts.values()) for counts in held)
 
-    async def _poll_delivered_hints(self) -> int:
-        """Return how many hints the serving nodes have delivered since each was last polled.
+    async def _poll_delivered_hints(self) -> dict[str, int]:
+        """Return how many hints each responding node has delivered since it was last polled.
 
         The counter is stored on disk, so it survives a restart and decreases after a wipe.
         """
-        delivered = 0
+        delivered = {}
         stats_by_node = await self.observer.read_stats(self.current_state().serving_nodes)
         for node, stats in stats_by_node.items():
             total = int(stats["hints_delivered_total"])
-            delivered += max(total - self._delivered_hints_by_node.get(node, total), 0)
+            delivered[node] = max(total - self._delivered_hints_by_node.get(node, total), 0)
             self._delivered_hints_by_node[node] = total
         return delivered
 

@@ -239,11 +239,24 @@ class Observer:
 
     async def has_equal_trees(self, node: str) -> bool:
         """Whether all primaries in this node's cluster respond, and have equal hash trees."""
-        with suppress(DynamoError):
-            report = await self.client(node).divergence(keys_max=1)
-            partitions = cast("Sequence[Mapping[str, object]]", report["partitions"])
-            return report["equal"] is True and not any(part["silent"] for part in partitions)
+        with suppress(ClusterError):
+            return await self.compare_trees(node)
         return False
+
+    async def compare_trees(self, node: str) -> bool:
+        """Whether the primaries in this node's cluster have equal hash trees.
+
+        Raises:
+            ClusterError: that is not known, because a node did not respond.
+        """
+        try:
+            report = await self.client(node).divergence(keys_max=1)
+        except DynamoError as error:
+            raise ClusterError(f"cannot compare the replicas: {error}") from error
+        partitions = cast("Sequence[Mapping[str, object]]", report["partitions"])
+        if any(part["silent"] for part in partitions):
+            raise ClusterError("cannot compare the replicas, because some did not respond")
+        return report["equal"] is True
 
     async def _local(self, node: str, place: ObjectKey) -> JsonObject:
         """A node's own report of an object."""

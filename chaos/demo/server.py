@@ -24,7 +24,7 @@ from chaos.demo.consistent_type import activate_consistent_type
 from chaos.demo.page.routes import add_page
 from chaos.demo.replica_count import apply_configured_n
 from chaos.demo.shared_list.routes import add_shared_list
-from chaos.errors import LabError, SettingError
+from chaos.errors import ClusterError, LabError, MeshError, SettingError
 from chaos.testing.control.verbs import run_verb
 from dynamo.errors import DynamoError
 from dynamo.local.cluster_directory import SHARED
@@ -132,7 +132,11 @@ def _make_application(
 ) -> web.Application:
     async def handle_verb(request: web.Request) -> web.Response:
         words = msgspec.json.decode(await request.read(), type=_VerbRequest).words
-        return web.json_response({"message": await run_verb(cluster, words)})
+        try:
+            return web.json_response({"message": await run_verb(cluster, words)})
+        except (ClusterError, MeshError, DynamoError) as error:
+            cluster.record_failure(" ".join(words), error)
+            raise
 
     app = web.Application(middlewares=[guard, _report_errors], client_max_size=_BODY_BYTES_MAX)
     app.router.add_post("/verbs", handle_verb)

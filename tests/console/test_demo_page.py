@@ -5,6 +5,8 @@ import os
 import re
 import signal
 from collections import Counter
+from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import pytest_asyncio
@@ -36,6 +38,15 @@ SIDES = ["n1", "n2"], ["n3", "n4", "n5"]
 OVERFLOWING = """all => all
     .filter(one => one.scrollHeight > one.clientHeight + 1 || one.scrollWidth > one.clientWidth + 1)
     .map(one => one.className || one.tagName)"""
+
+COVERED_LABELS = """all => all.filter(text => {
+    text.closest("svg").style.pointerEvents = "all";
+    const { x, y, width, height } = text.getBoundingClientRect();
+    const isCovered = [0.05, 0.5, 0.95].some(share =>
+        document.elementFromPoint(x + share * width, y + height / 2) !== text);
+    text.closest("svg").style.pointerEvents = "";
+    return isCovered;
+}).map(text => text.textContent)"""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="session")
@@ -395,7 +406,7 @@ async def test_put_after_a_miss_or_a_failed_get_does_not_reuse_an_older_context(
     await tab.send("Put", "n3", value="milk")
     await tab.send("Get", "n3")
     await tab.send("Get", "n1")
-    await tab.shows("Not found", ".terminal")
+    await tab.shows("The value is not known. (Only stand-ins replied.)", ".terminal")
     await tab.send("Put", "n1", value="tea")
     await tab.do("Heal", "Get")
     await tab.shows("2 siblings: milk | tea", ".terminal")
@@ -404,8 +415,21 @@ async def test_put_after_a_miss_or_a_failed_get_does_not_reuse_an_older_context(
     await tab.send("Get", "n1", mode="strict")
     await tab.shows("Rejected", ".terminal")
     await tab.send("Put", "n3", value="rice")
+    await tab.shows("The key now has 3 siblings", ".terminal")
     await tab.do("Get")
     await tab.shows("3 siblings: milk | rice | tea", ".terminal")
+
+    await tab.do("pause n1", "kill n2", "Heal")
+    await tab.shows("not known, because n1 is paused, and n2 is stopped", ".terminal")
+    await tab.shows("Hints held by n1 and n2 could not be counted", ".terminal")
+    await tab.shows("To bring back n1 and n2, click start", ".terminal")
+    await expect(tab.page.locator(".terminal")).not_to_contain_text("No keys")
+    await tab.page.set_viewport_size({"width": 1280, "height": 600})
+    await expect(tab.page.locator(".tour")).to_be_in_viewport(ratio=1)
+    await expect(tab.row("n5").locator("th")).to_be_in_viewport(ratio=0.99)
+    assert await tab.page.locator(".rows").evaluate_all(OVERFLOWING) == []
+    await tab.send("Put", "n2", value="oil")
+    await tab.shows("Not sent: n2 is not accepting connections", ".terminal")
 
 
 async def test_healing_a_disk_keeps_the_partition(tab, demo):
@@ -422,6 +446,8 @@ async def test_healing_a_disk_keeps_the_partition(tab, demo):
 async def test_node_is_throttled_and_delayed_and_each_fault_heals_separately(tab, demo):
     await tab.do("throttle n1", "throttle n2", "delay n1")
     await expect(tab.link("n1", "n3")).to_contain_text("200 ms, 50 kB/s")
+    await expect(tab.page.locator(".link-label")).to_have_count(7)
+    assert await tab.page.locator(".link-label text").evaluate_all(COVERED_LABELS) == []
     await tab.do("heal throttle n2 --kb-per-s 50")
     await expect(tab.link("n2", "n3")).not_to_contain_text("kB/s")
     await expect(tab.link("n1", "n2")).to_contain_text("200 ms, 50 kB/s")
@@ -517,6 +543,21 @@ async def test_a_frozen_node_does_not_stall_the_others(tab, demo):
     finally:
         os.kill(pid, signal.SIGCONT)
         await demo.cluster.start()
+
+
+async def test_node_that_starts_after_the_timeout_is_shown_as_up(tab, demo, monkeypatch):
+    tab.excused.append("503")
+    await tab.do("kill n5")
+    with monkeypatch.context() as patch:
+        node = demo.cluster.nodes["n5"]
+        patch.setattr(node, "wait_until_ready", partial(node.wait_until_ready, timeout_s=0))
+        patch.setattr(node, "_answers", AsyncMock(return_value=False))
+        await tab.do("start n5")
+        await tab.page.reload()
+        await tab.shows("n5 is still starting", ".terminal .failed")
+        await tab.shows("n5 starting", "h1")
+    await tab.shows("n5 has now started", ".terminal")
+    await tab.shows("all connected", "h1")
 
 
 async def test_the_load_ends_when_the_page_is_closed(tab, demo):

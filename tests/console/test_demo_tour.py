@@ -69,7 +69,10 @@ async def test_tour_pauses_and_restores_a_partition_that_was_healed(tab):
     await tab.do("Heal", "Split")
     await restore(tab, "“jam, milk” is on both sides", "hints ✉ for n4 and n5")
     await take_steps(tab, 6, 6)
-    await tab.shows("neither includes the other", ".caption")
+    await tab.page.reload()
+    await tab.shows(re.compile("6/14 Ann added tea through n3.*neither includes"), ".caption")
+    await take_steps(tab, 7, 8)
+    await tab.shows("includes those of the background clients", ".caption")
 
 
 @on_five_nodes

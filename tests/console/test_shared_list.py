@@ -139,6 +139,7 @@ async def test_panes_diverge_during_a_partition_and_converge_after_it(tab, demo)
             await expect(pane.texts).to_have_text(["jam", "rice", "salt", "milk", MARKUP])
             await expect(pane.ticked).to_have_text(["jam", "rice", "salt", "milk"])
             await expect(pane.conflicts).to_have_text(["rice", "salt"])
+    await tab.shows("The shared list marks its own conflicts. No other keys are", "#result")
 
     await left.row("rice").get_by_role("button", name="Keep").click()
     await right.delete("salt")
@@ -273,6 +274,13 @@ async def test_failed_write_is_reported_and_keeps_the_text(tab, scripted):
     await tab.click("Add")
     await tab.shows("tea", "[role=alert]")
     await expect(tab.page.get_by_label("New item")).to_have_value("tea")
+
+
+async def test_item_of_only_spaces_is_refused(tab, scripted):
+    await tab.page.get_by_label("New item").fill("   ")
+    await tab.click("Add")
+    await expect(tab.page.locator("form input:invalid")).to_have_value("   ")
+    assert [sent.url for sent in tab.requests if sent.method == "POST"] == []
 
 
 async def test_list_routes_keep_the_protections_of_the_demo(tab):

@@ -77,7 +77,7 @@ async def test_subcommands_take_effect_before_they_return(demo):
             missing = await bucket.get("k")
             for value in (b"milk", b"tea"):
                 await bucket.put("k", value, context=missing.context)
-    assert "1 key is in conflict: demo-shop/k." in await cluster.heal()
+    assert "1 other key is in conflict: demo-shop/k." in await cluster.heal()
 
     await cluster.add()
     await cluster.leave("n1")

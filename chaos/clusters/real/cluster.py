@@ -123,6 +123,8 @@ class RealCluster(Cluster):
             if waits and process.state is ProcessState.STARTING:
                 await process.wait_until_ready()
         except StartupError as error:
+            if process.state is ProcessState.STARTING:
+                raise NodeLost(f"{node} is still starting: {error}") from error
             why = logs.describe_exit(process) if process.state is ProcessState.DIED else error
             raise NodeLost(f"node failed to restart: {why}") from error
 
@@ -180,7 +182,7 @@ class RealCluster(Cluster):
             are_equal = await self._observer.are_replicas_equal(serving)
         else:  # the hints remain
             are_equal = await self._observer.has_equal_trees(serving[0])
-        return "" if are_equal else "replicas differ"
+        return "" if are_equal else "replicas differ, or could not be compared"
 
 
 def why_impossible_on_real_nodes(fault: Fault, *, tracks_syncs: bool) -> str:

@@ -72,8 +72,10 @@ class LoadClients:
         key, action = next(self._requests[side])
         return key, READ if (side, key) in self._must_read else action
 
-    async def read(self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str) -> bool:
-        """Read a key, and return whether the result was stale. Raises the client's errors."""
+    async def read(
+        self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str
+    ) -> bool | None:
+        """Read a key, and return whether it was stale, if known. Raises the client's errors."""
         history = self._histories[key]
         read = self._begin(Action.GET, mode, side, key)
         found = await bucket.get(

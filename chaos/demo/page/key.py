@@ -2,6 +2,7 @@
 
 import shlex
 from collections.abc import Sequence
+from functools import partial
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Raw, Struct
@@ -11,12 +12,12 @@ from chaos.demo.consistent_type import CONSISTENT_TYPE
 from chaos.demo.page.sequence import Diagram, build_diagram
 from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
-from dynamo.client.errors import ConditionFailed
+from dynamo.client.errors import ConditionFailed, Lost, NoAnswer, Unreachable
 from dynamo.client.options import KeyOptions
 from dynamo.client.values import Context
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.receipts import Receipt, encode_receipt
-from dynamo.errors import DynamoError
+from dynamo.errors import DeadlineExceeded, DynamoError
 
 VALUE_CHARACTERS_MAX: Final = 60
 DISPLAYED_SIBLINGS_MAX: Final = 6
@@ -85,6 +86,9 @@ class CommandResult(Struct, frozen=True):
     """A shell command and a one-line result.
 
     Attributes:
+        is_unknown: the request failed without a verdict: a read got no answer, or a write may
+            still take effect.
+        advice: an explanation or a next step, which the diagram omits.
         values: the complete values that a read returned.
         context: the context that a read or a put returned; after a failed read, `NOTHING_SEEN`.
         trace: the request trace, in the format of `X-Dynamo-Replicas`.
@@ -95,6 +99,8 @@ class CommandResult(Struct, frozen=True):
     message: str
     failed: bool = False
     condition_failed: bool = False
+    is_unknown: bool = False
+    advice: str = ""
     values: Sequence[str] = ()
     context: str | None = None
     trace: Raw | None = None
@@ -118,8 +124,7 @@ async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
         message = f"Rejected: the key {cause}."
         result = CommandResult(asked.command, message, failed=True, condition_failed=True)
     except DynamoError as error:
-        outcome = "Rejected" if error.definite else "Failed, but may still take effect"
-        result = CommandResult(asked.command, f"{outcome}: {error}", failed=True)
+        result = _describe_failure(asked, error)
         if asked.action == "get" and not asked.consistent:
             result = replace(result, context=str(NOTHING_SEEN))
     receipt = receipts[-1] if receipts else None
@@ -130,6 +135,21 @@ async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
             asked.action, asked.node, receipt, result.message, failed=result.failed
         ),
     )
+
+
+def _describe_failure(asked: KeyRequest, error: DynamoError) -> CommandResult:
+    failure = partial(CommandResult, asked.command, failed=True)
+    advice = "If it is paused or down, click its start button, or choose another node."
+    if isinstance(error, Unreachable):
+        return failure(f"Not sent: {asked.node} is not accepting connections.", advice=advice)
+    unknown = "The value is not known"
+    if asked.action != "get":
+        unknown = "Nothing was written" if error.definite else "The write may still take effect"
+    if isinstance(error, NoAnswer | Lost):
+        return failure(f"{asked.node} did not respond. {unknown}.", is_unknown=True, advice=advice)
+    if not error.definite or (asked.action == "get" and isinstance(error, DeadlineExceeded)):
+        return failure(f"{unknown}: {error}", is_unknown=True)
+    return failure(f"Rejected: {error}")
 
 
 async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
@@ -154,7 +174,13 @@ async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
         )
         where = "" if stored.reached_primary else " (Only stand-ins stored it.)"
         token = None if stored.context is None else str(stored.context)
-        return CommandResult(asked.command, f"Stored.{where}", context=token)
+        advice = ""
+        if len(stored.siblings) > 1:
+            advice = (
+                f"The key now has {len(stored.siblings)} siblings, because a Put replaces only the"
+                " values that the last Get returned. To replace them all, Get and then Put."
+            )
+        return CommandResult(asked.command, f"Stored.{where}", advice=advice, context=token)
     if asked.action == "delete":
         existed = await bucket.delete(key, context=context, r=r, w=w, dw=w, **how)
         return CommandResult(asked.command, "Deleted." if existed else "Not found.")
@@ -166,8 +192,10 @@ async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
     message = " | ".join(texts) if found else "Not found."
     if len(found.siblings) > 1:
         message = f"{len(found.siblings)} siblings: {message}"
+    if len(found.siblings) > DISPLAYED_SIBLINGS_MAX:
+        message += " | …"
     if not found.reached_primary:
-        message += " (Only stand-ins replied.)"
+        message = f"{message if found else 'The value is not known.'} (Only stand-ins replied.)"
     values = sorted(value.body.decode(errors="replace") for value in found.values)
     token = None if found.context is None else str(found.context)
     return CommandResult(asked.command, message, values=values, context=token)

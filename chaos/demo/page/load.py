@@ -254,7 +254,8 @@ class LoadGenerator:
         predicted = is_predictable and not can_be_answered(
             placement, effective_mode, action, node, cluster_state.can_reach
         )
-        refused = stale = False
+        refused = False
+        stale = None
         try:
             if action == READ:
                 stale = await clients.read(bucket, mode, side, key)
@@ -265,8 +266,8 @@ class LoadGenerator:
         result = RequestCounts(
             refused,
             predicted,
-            reads=action == READ and not refused,
-            stale=stale,
+            reads=stale is not None,
+            stale=bool(stale),
             predictable=is_predictable,
         )
         self._scores[kind].add(node, sent_s, result)

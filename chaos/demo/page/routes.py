@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 from msgspec.structs import replace
 
-from chaos.clusters.control import ClusterControl
+from chaos.clusters.control import ClusterControl, FinishedCommand
 from chaos.demo.consistent_type import activate_consistent_type
 from chaos.demo.page.key import CommandResult, KeyName, KeyRequest, send_key_request
 from chaos.demo.page.load import LoadChange, LoadGenerator
@@ -69,7 +69,7 @@ class _Page:
         self._load = LoadGenerator(cluster, self._poller)
         self._load.why_no_consistent = why_no_consistent
         self._last: CommandResult | None = None
-        self._last_command: tuple[str, str] | None = None
+        self._last_command: FinishedCommand | None = None
 
     async def run_load(self, app: web.Application) -> AsyncIterator[None]:
         await self._load.read_settings()
@@ -102,6 +102,7 @@ class _Page:
                         "state": node.state,
                         "url": node.url,
                         "report": reports.get(name),
+                        "absence": "" if name in reports else poller.why_no_report(name),
                         "has_bad_disk": name in cluster_state.bad_disks,
                         "faults": [str(fault) for fault in healable if name in fault.nodes],
                     }

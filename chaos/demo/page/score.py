@@ -36,14 +36,20 @@ class KeyHistory:
             self._dropped_until_s = max(self._dropped_until_s, oldest.returned_s)
             del self._operations[oldest.index]
 
-    def is_stale(self, read: Operation) -> bool:
-        """Whether a recorded read missed a write that was acknowledged before it was sent."""
-        return any(
+    def is_stale(self, read: Operation) -> bool | None:
+        """Whether a recorded read missed a write that was acknowledged before it was sent.
+
+        Returns None if only the dropped operations could tell.
+        """
+        are_certain = [
             self._operations[write].invoked_s > self._dropped_until_s
             for check in check_reads_for_staleness(list(self._operations.values()), ())
             if check.operation == read.index
             for write in check.missed
-        )
+        ]
+        if not are_certain:
+            return False
+        return True if any(are_certain) else None
 
 
 class RequestCounts(NamedTuple):
@@ -52,7 +58,7 @@ class RequestCounts(NamedTuple):
     Attributes:
         refused: the request returned an error or timed out.
         predicted: the availability model predicted that the request would fail.
-        reads: the request was a successful read.
+        reads: the request was a successful read, and it is known whether that was stale.
         predictable: no disk or link was so degraded that the model does not apply.
     """
 

@@ -4,9 +4,9 @@ None of these requests triggers read repair.
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from typing import Final
 
 from msgspec import Struct
@@ -15,6 +15,7 @@ from chaos.clusters.control import ClusterControl
 from chaos.demo.page.key import DISPLAYED_SIBLINGS_MAX, KeyName, shorten_value
 from chaos.errors import ServerMissing, SettingError
 from dynamo.client.client import Client
+from dynamo.client.errors import Lost, NoAnswer, Unreachable
 from dynamo.client.reports import parse_report
 from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
 from dynamo.core.reports.dots import NamedDot
@@ -22,6 +23,7 @@ from dynamo.core.reports.gossip import GossipReport
 from dynamo.core.reports.local_copies import HeldHint, LocalCopyReport
 from dynamo.core.reports.members import KeyLocation
 from dynamo.errors import DynamoError
+from dynamo.local.node_process import ProcessState
 
 _ANSWER_S_MAX: Final = 3.0
 _WAIT_S_MAX: Final = 0.3  # how long a refresh waits; the next refresh shows later responses
@@ -80,6 +82,8 @@ class NodePoller:
         self._proxy_poll: asyncio.Task[None] | None = None
         self._polls_in_flight: dict[str, asyncio.Task[None]] = {}
         self._reports: dict[str, tuple[float, NodeReport]] = {}
+        self._asked_at_s: dict[str, float] = {}  # for the polls in flight
+        self._errors: dict[str, DynamoError] = {}  # for the nodes whose last poll failed
 
     async def close(self) -> None:
         tasks = self._cancel()
@@ -104,6 +108,17 @@ class NodePoller:
             for node, (at_s, report) in self._reports.items()
             if node in serving and at_s > fresh_from_s
         }
+
+    def why_no_report(self, node: str) -> str:
+        """Why `reports` lacks a node, in words that can follow "n1 is"."""
+        state = self._cluster.nodes[node].state
+        if state is not ProcessState.SERVING:
+            return "down" if state in (ProcessState.STOPPED, ProcessState.DIED) else state
+        if error := self._errors.get(node):
+            is_silent = isinstance(error, Unreachable | NoAnswer | Lost)
+            return "not responding" if is_silent else "returning errors"
+        is_overdue = time.monotonic() - self._asked_at_s.get(node, math.inf) > _ANSWER_S_MAX
+        return "not responding" if is_overdue else "being checked"
 
     def describe_outages(self) -> list[str]:
         """A failure of the proxies, or the outages that nodes report and no fault explains."""
@@ -167,25 +182,36 @@ class NodePoller:
         await asyncio.sleep(_PROXY_POLL_S)  # the next poll starts only after this task has ended
 
     async def _ask(self, node: str) -> None:
+        self._asked_at_s[node] = time.monotonic()
+        try:
+            report = await self._read_report(node)
+        except DynamoError as error:
+            self._errors[node] = error
+        else:
+            self._reports[node] = time.monotonic(), report
+            self._errors.pop(node, None)
+        finally:
+            self._asked_at_s.pop(node, None)
+
+    async def _read_report(self, node: str) -> NodeReport:
         client = self.client(node)
         bucket = self.key.open_bucket(client)
         before = self.reports.get(node)
-        with suppress(DynamoError):
-            gossip = parse_report(await client.gossip(), GossipReport)
-            if before and before.gossip.digest == gossip.digest:
-                properties = before.properties
-            else:
-                properties = await bucket.properties()
-                table = decode_routing_table(await client.placement())
-                place = parse_report(await bucket.locate(self.key.key), KeyLocation)
-                if self.table is None or table.epoch >= self.table.epoch:
-                    self.table = table
-                    self.place = place
-            held = parse_report(await bucket.local(self.key.key), LocalCopyReport)
-            copies: list[LocalCopyReport | HeldHint] = [held, *held.hints]
-            counts = await self._cluster.observer.count_hints(node)
-            views = [_make_replica_view(copy) for copy in copies if copy.held]
-            self._reports[node] = time.monotonic(), NodeReport(views, counts, gossip, properties)
+        gossip = parse_report(await client.gossip(), GossipReport)
+        if before and before.gossip.digest == gossip.digest:
+            properties = before.properties
+        else:
+            properties = await bucket.properties()
+            table = decode_routing_table(await client.placement())
+            place = parse_report(await bucket.locate(self.key.key), KeyLocation)
+            if self.table is None or table.epoch >= self.table.epoch:
+                self.table = table
+                self.place = place
+        held = parse_report(await bucket.local(self.key.key), LocalCopyReport)
+        copies: list[LocalCopyReport | HeldHint] = [held, *held.hints]
+        counts = await self._cluster.observer.count_hints(node)
+        views = [_make_replica_view(copy) for copy in copies if copy.held]
+        return NodeReport(views, counts, gossip, properties)
 
 
 def _make_replica_view(copy: LocalCopyReport | HeldHint) -> ReplicaView:

@@ -14,10 +14,11 @@ import aiohttp
 from aiohttp import web
 
 from chaos.clusters.control import ClusterControl
+from chaos.clusters.real.conflicts import LIST_BUCKET
 from chaos.demo.responses import HEADERS
 from chaos.errors import SettingError
 
-BUCKET: Final = "shared-list"
+BUCKET: Final = LIST_BUCKET
 BUCKET_PATH: Final = f"/buckets/{BUCKET}"
 
 _API_HEADERS: Final = ("content-type", "etag", "idempotency-key", "if-", "x-dynamo-", "x-riak-")

@@ -10,10 +10,19 @@ const WINDOW_S = 4;
 
 const upTo = (last) => Array.from({ length: last }, (_, index) => index + 1);
 
-/** Never rounds a failure away. */
-function share(part = 0, whole) {
-  if (!whole) return "–";
-  return part && part < whole / 100 ? "<1%" : `${Math.round((100 * part) / whole)}%`;
+const WHY_UNKNOWN = {
+  requests: "no request has finished since the last change",
+  reads: "no successful read has been checked since the last change",
+  predictable: "there is no prediction for a faulty disk, or a throttled or degraded link",
+};
+
+/** `total[part]` in percent of `total[whole]`. Never rounds a failure or a success away. */
+function share(total, part, whole) {
+  const why = WHY_UNKNOWN[total.requests ? whole : "requests"];
+  if (!total[whole]) return h("b", { title: `Not known: ${why}` }, "–");
+  const percent = (100 * (total[part] ?? 0)) / total[whole];
+  if (percent > 0 && percent < 1) return h("b", "<1%");
+  return h("b", percent > 99 && percent < 100 ? ">99%" : `${Math.round(percent)}%`);
 }
 
 export function clientsPanel(state) {
@@ -76,7 +85,7 @@ export function clientsPanel(state) {
 
 function client(kind, { since_change: total, seconds }) {
   const figure = (name, whole, text) =>
-    h("p", { class: total[name] && name }, h("b", share(total[name], total[whole])), " ", text);
+    h("p", { class: total[name] && name }, share(total, name, whole), " ", text);
   const area = (run) => `M${run[0][0]} 100L${run.join("L")}V100z`;
   const line = (run) => `M${run.join("L")}`;
   const path = (name, whole, shape) =>
@@ -101,7 +110,7 @@ function client(kind, { since_change: total, seconds }) {
     h(
       "div.figures",
       figure("refused", "requests", "failed"),
-      h("p.lab", h("b", share(total.predicted, total.predictable)), " predicted"),
+      h("p.lab", share(total, "predicted", "predictable"), " predicted"),
       figure("stale", "reads", "stale reads"),
     ),
   );

@@ -10,15 +10,20 @@ const REQUESTS_KEPT = 20;
 const SETTLE_MS_MAX = 5000;
 const SETTLE_POLL_MS = 100;
 
+const keptObjects = {};
+
+/** An object that survives a reload, with the contents that it had after the last command. */
+export const kept = (name, initial) => (keptObjects[name] = history.state?.[name] ?? initial);
+
 /** `running` counts the commands in flight, and `error` is the reason why the last one failed. */
 export const commands = { running: 0, error: null };
 
 /** Whether the left panel shows the "Ring" or a "Request", and which of this tab's `requests`. */
-export const view = { name: "Ring", requests: [], index: 0 };
+export const view = kept("view", { name: "Ring", requests: [], index: 0 });
 
 let observations = 0;
 let newest = { number: 0 };
-let lastGet = {};
+const lastGet = kept("lastGet", {});
 
 /** Fetch the state of the cluster. A slow response never replaces that of a later request. */
 export async function observe() {
@@ -72,6 +77,7 @@ export async function run(work) {
     commands.error = error.message;
   }
   commands.running--;
+  history.replaceState(keptObjects, "");
   askAgain(STATE);
 }
 
@@ -86,7 +92,7 @@ export async function request(fields) {
   const { action, bucket, key, node, strict, consistent } = fields;
   const { groups } = await observe();
   const result = await post("/page/key", fields);
-  if (action === "get") lastGet = { path: pathOf(fields), context: result.context };
+  if (action === "get") Object.assign(lastGet, { path: pathOf(fields), context: result.context });
   const mode = consistent ? "Consistent" : strict ? "Strict" : "Sloppy";
   const title = `${mode} ${action.toUpperCase()} of ${bucket}/${key} through ${node}`;
   const id = (view.requests.at(-1)?.id ?? 0) + 1;

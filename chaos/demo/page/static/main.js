@@ -7,7 +7,7 @@ import { isolated, sign } from "../console/lib/widgets.js";
 import { clientsPanel } from "./clients.js";
 import { commands, poll, verb, view } from "./demo.js";
 import { nodesPanel } from "./nodes.js";
-import { absence, button, twoSides, viewTabs } from "./parts.js";
+import { button, twoSides, viewTabs } from "./parts.js";
 import { ringPanel } from "./ring.js";
 import { sequencePanel } from "./sequence.js";
 import { tourPanel } from "./tour.js";
@@ -55,7 +55,7 @@ function draw() {
 
 /** The product's name, the proxy server in use, and links to a node's console and the shared list. */
 function identity(state) {
-  const node = Object.values(state?.nodes ?? {}).find((one) => !absence(one));
+  const node = Object.values(state?.nodes ?? {}).find((one) => !one.absence);
   return h(
     "div.identity",
     h(
@@ -79,7 +79,7 @@ function headline({ nodes, groups, cuts, delays, other_faults, outages, repairs 
     isSplit && `Partitioned: ${groups.map((group) => group.join(" ")).join(" | ")}`,
     otherCuts.length && `${links(otherCuts)} cut${isSplit ? " within a side" : ""}`,
     delays.length && `${links(delays)} slow`,
-    ...[...Map.groupBy(names, (name) => absence(nodes[name]))].map(
+    ...[...Map.groupBy(names, (name) => nodes[name].absence)].map(
       ([why, some]) => why && `${listed(some)} ${why}`,
     ),
     ...other_faults,
@@ -119,6 +119,7 @@ function terminal(last) {
     { role: "status", tabindex: 0 },
     shown.command && h("code", shown.command),
     h("p", { class: shown.failed && "failed" }, shown.message),
+    shown.advice && h("p", shown.advice),
   );
 }
 

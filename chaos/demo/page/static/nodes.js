@@ -7,7 +7,7 @@ import { dotLabeller, isStale } from "./clocks.js";
 import { verb } from "./demo.js";
 import { hasLearned, lastChange } from "./gossip.js";
 import { keyBar } from "./key.js";
-import { absence, button, chip, colour, role } from "./parts.js";
+import { button, chip, colour, role } from "./parts.js";
 
 const OPINIONS = { up: "up", suspect: "suspected", down: "down" };
 const FAULTS = ["kill", "pause", "wipe", "fill-disk", "throttle", "delay"];
@@ -86,7 +86,7 @@ function faultMenu(name, { state, faults }) {
 }
 
 function row(state, name, change) {
-  const { report, has_bad_disk } = state.nodes[name];
+  const { report, absence, has_bad_disk } = state.nodes[name];
   const remark = has_bad_disk ? sign("bad", "bad disk") : role(state, name);
   const stale = role(state, name) === "primary" && isStale(state.nodes, name);
   return h(
@@ -99,7 +99,7 @@ function row(state, name, change) {
           h("td.beliefs", beliefs(report.gossip, state.groups.flat())),
           h("td.learned", change && learned(report.gossip, change)),
         ]
-      : h("td", { colspan: 4 }, sign("bad", absence(state.nodes[name]))),
+      : h("td", { colspan: 4 }, sign("bad", absence), " – contents not known"),
     h("td.num", faultMenu(name, state.nodes[name])),
   );
 }
@@ -146,6 +146,7 @@ function beliefs({ members }, names) {
 function learned(gossip, change) {
   const own = gossip.changes.find(({ id }) => id === change.id);
   if (!own) return hasLearned(gossip, change) ? "received" : sign("warn", "not yet");
+  if (!change.hasOrigin) return "received";
   const afterMs = own.learned_at_ms - change.atMs;
   if (!afterMs && !own.learned_from) return "first";
   const after = afterMs < 1000 ? `${afterMs} ms` : duration(afterMs);

@@ -56,12 +56,6 @@ export const select = (name, options, chosen, choose) =>
     ),
   );
 
-/** Why the page has no recent report from a node, or "" if it has one. */
-export function absence({ state, report }) {
-  if (state === "serving") return report ? "" : "not responding";
-  return { paused: "paused", starting: "starting" }[state] ?? "down";
-}
-
 /** A node's role for the watched key. A stand-in is a node that holds a hint for the key. */
 export function role({ place, nodes }, node) {
   if (place?.primaries.some((holder) => holder.node === node)) return "primary";

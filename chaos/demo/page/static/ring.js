@@ -4,10 +4,13 @@ import { h } from "../console/lib/dom.js";
 import { byName, many, sum } from "../console/lib/format.js";
 import { run, verb } from "./demo.js";
 import { recentEvents } from "./events.js";
-import { absence, chip, colour, role } from "./parts.js";
+import { chip, colour, role } from "./parts.js";
 
 const RING = 372;
 const ORBIT = 250;
+
+/** The centre of a node and the ends of its tags, which labels keep clear of. */
+const OUTLINE = [[0, 0], ...[-60, 60].flatMap((x) => [-60, 60].map((y) => [x, y]))];
 
 const at = (turn, radius) => [
   Math.round(10 * radius * Math.sin(2 * Math.PI * turn)) / 10,
@@ -21,6 +24,10 @@ export function ringPanel(state) {
   const { sectors, places, size } = layout(state.groups);
   const names = Object.keys(state.nodes).sort(byName);
   const events = recentEvents(state).filter(({ from, to }) => places[from] && places[to]);
+  const taken = Object.values(places).flatMap(([x, y]) => OUTLINE.map(([dx, dy]) => [x + dx, y + dy]));
+  const links = names.flatMap((one, index) =>
+    names.slice(index + 1).map((other) => link(state, one, other, places, taken)),
+  );
   return h(
     "div.ring",
     h("p.tip", "Click a link to cut it"),
@@ -30,13 +37,12 @@ export function ringPanel(state) {
       sectors.length > 1 && sectors.map(side),
       partitions(state.owners),
       state.owners.length > 0 && state.rebalancing?.moves.map(moveMark(state.owners.length)),
-      names.flatMap((one, index) =>
-        names.slice(index + 1).map((other) => link(state, one, other, places)),
-      ),
+      links.map(({ wire }) => wire),
       sectors.length > 1 && sectors.map(crack),
       state.place && state.owners.length > 0 && keyMark(state),
       events.map((event) => traveller(event, places)),
       names.map((name) => node(state, name, places[name], size)),
+      links.map(({ label }) => label),
     ),
     state.rebalancing && rebalancing(state.rebalancing),
     state.place && preferenceList(state),
@@ -123,7 +129,16 @@ function preferenceList({ place, owners, key }) {
   );
 }
 
-function link(state, source, target, places) {
+/** The point on a link that is farthest from the points `taken`, to which it is then added. */
+function takeFreePoint(from, to, taken) {
+  const room = ([x, y]) => Math.min(...taken.map(([a, b]) => Math.hypot((x - a) / 1.5, y - b)));
+  const points = [0.5, 0.42, 0.58, 0.34, 0.66].map((share) => between(from, to, share));
+  taken.push(points.reduce((best, point) => (room(point) > room(best) ? point : best)));
+  return taken.at(-1);
+}
+
+/** A link's `wire`, and its `label`, which is drawn above all wires. */
+function link(state, source, target, places, taken) {
   const isThis = (way) => way.includes(source) && way.includes(target);
   const cuts = state.cuts.filter(isThis);
   const delay = state.delays.find(isThis);
@@ -145,24 +160,35 @@ function link(state, source, target, places) {
       if (!event.repeat) toggle();
     },
   };
-  const labels = [slowness.join(", "), `✕ ${cuts[0]?.join("→")}`, !isAcross && "✕"];
-  const [x, y] = between(from, to, 0.42); // many links cross in the middle
+  const lines = [slowness, [`✕ ${cuts[0]?.join("→")}`], isAcross ? [] : ["✕"]][cuts.length];
   const [dx, dy] = [to[0] - from[0], to[1] - from[1]];
   const width = Math.hypot(dx, dy);
   const transform = `translate(${from}) rotate(${(180 * Math.atan2(dy, dx)) / Math.PI})`;
   const looks = [cuts.length && "cut", slowness.length && "slow", (isAcross || isIdle) && "faint"];
-  return h(
+  const look = looks.filter(Boolean).join(" ");
+  const wire = h(
     "g.wire",
-    { key: `${source} ${target}`, class: looks.filter(Boolean).join(" "), ...controls },
+    { key: `${source} ${target}`, class: look, ...controls },
     h("rect", { transform, y: -14, width, height: 28 }),
     h("line", { transform, x2: width }),
-    labels[cuts.length] && h("text", { x, y }, labels[cuts.length]),
+    lines.length > 0 && h("title", lines.join(", ")),
+  );
+  return { wire, label: lines.length > 0 && linkLabel(lines, look, takeFreePoint(from, to, taken)) };
+}
+
+function linkLabel(lines, look, point) {
+  const width = 13 * Math.max(...lines.map(({ length }) => length)) + 14;
+  const height = 25 * lines.length + 4;
+  return h(
+    "g.link-label",
+    { class: look, transform: `translate(${point})`, "aria-hidden": "true" },
+    h("rect", { x: -width / 2, y: -height / 2, width, height, rx: 8 }),
+    lines.map((line, index) => h("text", { y: 25 * (index - (lines.length - 1) / 2) }, line)),
   );
 }
 
 function node(state, name, place, size) {
-  const { report } = state.nodes[name];
-  const away = absence(state.nodes[name]);
+  const { report, absence: away } = state.nodes[name];
   const held = Object.entries(report?.hints ?? {});
   const hints = sum(held, ([, count]) => count);
   const values = new Set(report?.copies.flatMap((copy) => copy.values.map((one) => one.text)));

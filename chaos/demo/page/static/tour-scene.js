@@ -1,11 +1,11 @@
 // Sets up the cluster for the tour, and finds the ways in which it differs from what a step expects.
 
 import { copiesOf } from "./clocks.js";
-import { observe, pathOf, resetBucket, setLoad, verb, watch } from "./demo.js";
-import { absence, twoSides } from "./parts.js";
+import { kept, observe, pathOf, resetBucket, setLoad, verb, watch } from "./demo.js";
+import { twoSides } from "./parts.js";
 
 /** What the tour has set up. `key` is the watched key, and `properties` are those of its bucket. */
-export const stage = { nodes: [], sides: [], quorums: "", key: null, properties: {} };
+export const stage = kept("stage", { nodes: [], sides: [], quorums: "", key: null, properties: {} });
 
 const quorumsOf = ({ load }) => `N=${load.n}, R=${load.r}, W=${load.w}`;
 
@@ -56,7 +56,7 @@ function clusterDeviations(state, { isSplit }) {
   const sides = stage.sides.map((side) => side.join(" ")).join(" | ");
   return [
     names.join() !== stage.nodes.join() && "the cluster’s members have changed",
-    ...names.map((name) => absence(nodes[name]) && `${name} is ${absence(nodes[name])}`),
+    ...names.map((name) => nodes[name].absence && `${name} is ${nodes[name].absence}`),
     !isSplit && cuts.length > 0 && "some links are cut",
     isSplit && !cuts.length && "the partition has healed",
     isSplit && cuts.length > 0 && !isTourSplit && `the cuts differ from its partition, ${sides}`,

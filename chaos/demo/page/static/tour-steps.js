@@ -2,7 +2,7 @@
 
 import { listed, many } from "../console/lib/format.js";
 import { copiesOf, includesAll } from "./clocks.js";
-import { observeUntil, request, resetBucket, spreadNews, verb, view } from "./demo.js";
+import { kept, observeUntil, request, resetBucket, spreadNews, verb, view } from "./demo.js";
 import { hasLearned, lastChange } from "./gossip.js";
 import { resetCluster, showKey, stage, valuesAt } from "./tour-scene.js";
 
@@ -11,7 +11,7 @@ const [JAM, MILK, TEA, MERGED] = ["jam", "jam, milk", "jam, tea", "jam, milk, te
 const PEOPLE = ["Ann", "Bob"];
 
 /** What later steps need: the cart as last read or written, and the latest sign-up of each person. */
-const story = { cart: null, signUps: [], consistentProperties: null };
+const story = kept("story", { cart: null, signUps: [], consistentProperties: null });
 
 const winners = () => story.signUps.filter(({ failed }) => !failed).map(({ person }) => person);
 const whole = (...values) => ({ shows: () => values });
@@ -103,16 +103,18 @@ function describeSplit({ nodes }) {
   return `The network is partitioned. All nodes are still running, but ${belief}.`;
 }
 
+/** Returns the id of the change that was the latest before. */
 async function gossip({ nodes }) {
   const earlier = lastChange(nodes)?.id;
   await spreadNews(stage.sides[1][0]);
   await observeUntil((state) => lastChange(state.nodes)?.id !== earlier);
+  return earlier;
 }
 
-function describeGossip({ nodes }) {
+function describeGossip({ nodes }, earlier) {
   const lesson = "Nodes spread membership and settings by gossip with random peers.";
   const change = lastChange(nodes);
-  if (!change) return lesson;
+  if (!change || change.id === earlier) return `${lesson} No node has reported the change yet.`;
   const missed = stage.nodes.filter((name) => !hasLearned(nodes[name].report.gossip, change));
   const isOneSide = stage.sides.some((side) => side.join() === missed.join());
   const reach = missed.length ? `has not reached ${listed(missed)}` : "has reached every node";
@@ -147,16 +149,16 @@ function describeClocks({ nodes }, route) {
 async function readStrictly() {
   for (const side of stage.sides) {
     const answer = await request({ ...CART, action: "get", node: side[0], strict: true });
-    if (answer.failed) return { side, message: answer.message };
+    if (answer.failed) return { ...answer, side };
   }
 }
 
 function describeStrictRead(state, failure) {
   const lesson = "A strict read counts only primaries";
   if (!failure) return `${lesson}, and each side reached enough of them.`;
-  const { side, message } = failure;
+  const { side, message, is_unknown } = failure;
   const beyond = primariesOf(state).filter((node) => !side.includes(node));
-  return primariesOf(state).length - beyond.length < state.load.r
+  return !is_unknown && primariesOf(state).length - beyond.length < state.load.r
     ? `${lesson}, and ${side[0]} cannot reach ${listed(beyond)}. It rejected the read instead of returning a stale cart.`
     : `The strict read through ${side[0]} did not succeed. ${message}`;
 }
@@ -167,7 +169,7 @@ function describeHandoff(state) {
   const progress = waiting.length
     ? `hints ✉ for the cart remain on ${listed(waiting)}`
     : `both writes are on ${listed(complete) || "different nodes"}`;
-  return `The partition has healed, and ${progress}. Hinted handoff delivers missed writes. If a hint is lost, read repair or anti-entropy copies the write from another replica.`;
+  return `The partition has healed, and ${progress}. Hinted handoff delivers missed writes; its count includes those of the background clients. If a hint is lost, read repair or anti-entropy copies the write.`;
 }
 
 async function read() {
@@ -225,7 +227,9 @@ async function signUpBoth(options) {
 }
 
 /** The outcome of a sign-up. `whyUnavailable(nodes)` says why a side has no quorum, if it has none. */
-function outcome({ person, side, failed, condition_failed, message }, whyUnavailable = () => "") {
+function outcome(signUp, whyUnavailable = () => "") {
+  const { person, side, failed, condition_failed, is_unknown, message } = signUp;
+  if (is_unknown) return `${person} does not know whether the sign-up took effect`;
   if (!failed) return `${person} got the name`;
   if (condition_failed) return `${person} learned that the name is taken`;
   const why = whyUnavailable(stage.sides[side]);

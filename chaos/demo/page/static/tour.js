@@ -2,7 +2,7 @@
 // while its step's scene is intact. Otherwise the tour says what has changed, and offers to restore it.
 
 import { h, redraw } from "../console/lib/dom.js";
-import { observe, observeUntil, watch } from "./demo.js";
+import { kept, observe, observeUntil, watch } from "./demo.js";
 import { button } from "./parts.js";
 import { deviations } from "./tour-scene.js";
 import { CART, STEPS } from "./tour-steps.js";
@@ -11,13 +11,14 @@ const INVITATION =
   "What happens to Ann’s cart during a network partition? The tour resets N, R, W, carts/ann and its buckets’ properties.";
 
 /** `done` counts the steps taken, and `result` is what the last one returned. */
-const tour = { done: 0, result: null, running: null };
+const tour = kept("tour", { done: 0, result: null });
+let running = null;
 
 const changes = (state) => (tour.done ? deviations(state, STEPS[tour.done - 1].scene) : []);
 
 export function tourPanel(state) {
   if (Object.keys(state.nodes).length < 2) return h("p.missing", "Add a node to take the tour.");
-  const { done, running } = tour;
+  const { done } = tour;
   const changed = running ? [] : changes(state);
   const next = done % STEPS.length;
   const link = (text, work) => button(text, work, { class: "link" });
@@ -38,7 +39,7 @@ export function tourPanel(state) {
 }
 
 function caption(state, changed) {
-  if (tour.running) return `${tour.running.button} …`;
+  if (running) return `${running.button} …`;
   if (changed.length) return `The tour is paused, because ${changed.slice(0, 2).join(", and ")}.`;
   return tour.done ? STEPS[tour.done - 1].caption(state, tour.result) : INVITATION;
 }
@@ -59,14 +60,14 @@ async function replay(count) {
 }
 
 async function take(index) {
-  tour.running = STEPS[index];
+  running = STEPS[index];
   redraw();
   try {
-    tour.result = await tour.running.act(await observe());
+    tour.result = await running.act(await observe());
     tour.done = index + 1;
     await observeUntil((state) => !changes(state).length);
   } finally {
-    tour.running = null;
+    running = null;
   }
 }
 
