@@ -69,7 +69,7 @@ def test_key_history_bounds_memory_without_false_stale_reads():
     record(history, 0, 150.7, written="slow")
     record(history, 1, shown=("slow",))
     write_in_turn(history, range(2, 151))
-    assert not is_stale(history, 151, "150")  # the operations that replaced "slow" are dropped
+    assert is_stale(history, 151, "150") is None  # the operations that replaced "slow" are dropped
     assert not is_stale(history, 10, "9", until_s=152)
     assert is_stale(history, 153, "149")
     tracemalloc.start()
