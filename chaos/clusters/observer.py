@@ -193,15 +193,16 @@ class Observer:
     async def count_divergent_objects(
         self, places: Iterable[ObjectKey], primaries: Mapping[ObjectKey, Sequence[str]]
     ) -> int | None:
-        """Count the objects whose responding primaries hold different states."""
+        """Count the objects whose primaries hold different states; None if one did not respond."""
 
-        async def differs(place: ObjectKey) -> bool:
+        async def differs(place: ObjectKey) -> bool | None:
             held = await self._of_each(primaries[place], lambda node: self._local(node, place))
+            if len(held) < len(primaries[place]):
+                return None
             return len({found["digest"] for found in held.values()}) > 1
 
-        with suppress(DynamoError):
-            return sum(await _few_at_once(places, differs))
-        return None
+        verdicts = await _few_at_once(places, differs)
+        return None if None in verdicts else verdicts.count(True)
 
     async def find_key_holders(
         self, place: ObjectKey, nodes: Iterable[str]

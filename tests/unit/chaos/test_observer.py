@@ -184,9 +184,9 @@ async def test_objects_diverge_when_primary_digests_differ(
     assert await observer.count_divergent_objects([PLACE], PRIMARIES) == unlike
 
 
-async def test_unresponsive_primary_is_not_divergent(nodes: Nodes, observer: Observer) -> None:
+async def test_silent_primary_makes_the_count_unknown(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.holds(b"x")
-    assert await observer.count_divergent_objects([PLACE], PRIMARIES) == 0
+    assert await observer.count_divergent_objects([PLACE], PRIMARIES) is None
 
 
 async def test_replicas_are_equal_if_trees_match_and_no_hints_remain(
