@@ -25,7 +25,7 @@ from urllib.parse import urlsplit
 
 from dynamo.core.users.passwords import GENERATED_PREFIX, LOCAL_ADMIN
 from dynamo.errors import ConfigError, NotReady
-from dynamo.files.private_files import write_atomically
+from dynamo.files.private_files import secret_remedies, write_atomically
 from dynamo.files.text_files import NotTextError, decode_text, read_text
 from dynamo.shell import shell_command
 
@@ -192,8 +192,7 @@ def read_login_file(path: File) -> tuple[str, str]:
     if os.name == "posix" and stat.S_ISREG(mode) and mode & (stat.S_IWGRP | stat.S_IRWXO):
         raise ConfigError(
             "the login file is accessible to other users; run"
-            f" `{shell_command('chmod', '600', Path(path))}`, or mount the Kubernetes secret"
-            " with defaultMode 0440"
+            f" `{shell_command('chmod', '600', Path(path))}`. {secret_remedies()}"
         )
     line, *further = re.split("[\r\n]", text.lstrip())
     user, _, password = line.partition(":")

@@ -391,6 +391,7 @@ class QuorumError(RequestError):
     """
 
     reason: str = ""
+    _plain_text: str = ""
 
     def __init__(self, what: str, *, needed: int, got: int, definite: bool, acks: int = 0) -> None:
         super().__init__(f"{what}-value unsatisfied: {got}/{needed}")
@@ -399,6 +400,18 @@ class QuorumError(RequestError):
         self.got = got
         self.definite = definite
         self.acks = acks
+
+    def __str__(self) -> str:
+        if not self._plain_text:
+            return super().__str__()
+        cause, colon, remedy = self._plain_text.partition(": ")
+        return f"{cause} ({super().__str__()}){colon}{remedy}"
+
+
+def in_plain_words(error: QuorumError, text: str) -> QuorumError:
+    """Make the error's message begin with `text`, such as "cause: remedy", instead of Riak's."""
+    error._plain_text = text
+    return error
 
 
 def only_stand_ins(missing: str = "the key") -> QuorumError:
@@ -411,7 +424,6 @@ def only_stand_ins(missing: str = "the key") -> QuorumError:
         f"only stand-ins responded, and they do not have {missing}; it may still exist, so try"
         " again when one of its primaries is reachable"
     )
-    error.add_note(error.reason)
     return error
 
 
@@ -422,7 +434,7 @@ class OutOfSpace(QuorumError):
     """
 
     def __str__(self) -> str:
-        return f"{super().__str__()}; {self.reason}"
+        return super().__str__() if self._plain_text else f"{self.args[0]}; {self.reason}"
 
 
 def out_of_space(error: QuorumError, reason: str) -> OutOfSpace:

@@ -20,6 +20,7 @@ from dynamo.client.errors import (
     RateLimited,
     Refused,
     Unavailable,
+    unconfirmed_absence,
 )
 from dynamo.client.headers import (
     PRIMARIES,
@@ -33,7 +34,13 @@ from dynamo.client.paths import Name
 from dynamo.client.values import Found, Resolver
 from dynamo.core.support.error_codes import ERROR_HEADER, EXPLANATION_HEADER, ErrorCode
 from dynamo.core.support.warning_codes import WarningCode, parse_warning_codes
-from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, only_stand_ins, out_of_space
+from dynamo.errors import (
+    DeadlineExceeded,
+    QuorumError,
+    RequestError,
+    in_plain_words,
+    out_of_space,
+)
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 """Any JSON value."""
@@ -52,6 +59,7 @@ CODE = ERROR_HEADER.lower()
 EXPLANATION = EXPLANATION_HEADER.lower()
 
 _UNSATISFIED = re.compile(r"(R|PR|W|PW|DW|node_confirms)-value unsatisfied: (\d+)/(\d+)")
+_TOO_FEW_REPLICAS = "too few replicas responded"
 _COUNT = re.compile(r"\d{1,9}")
 _TEXT_MAX = 300  # characters of the server's text in an error
 
@@ -128,10 +136,11 @@ def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | Requ
         # Drop the body's line "stored by ...": `acks` already has that count, from a header.
         error.reason = "\n".join(line for line in more if not line.startswith("stored by"))
         if code == ErrorCode.OUT_OF_SPACE:
-            return out_of_space(error, error.reason)
+            return in_plain_words(out_of_space(error, error.reason), error.reason)
         if error.reason:
             error.add_note(error.reason)
-        return with_explanation(error, answer)
+        error.explanation = answer.headers.get(EXPLANATION, "")[:_TEXT_MAX]
+        return in_plain_words(error, error.explanation or _TOO_FEW_REPLICAS)
     if code == ErrorCode.TIMEOUT:
         return with_explanation(DeadlineExceeded(acks=acks or 0, definite=definite), answer)
     return Unavailable(answer.status, text, acks=acks, definite=definite)
@@ -183,7 +192,7 @@ def did_key_exist(answer: HttpAnswer) -> bool:
     """
     if is_not_found(answer):
         if not (has_reached_primary(answer) or WarningCode.NO_VALUE_FOUND in answer.warning_codes):
-            raise only_stand_ins()
+            raise unconfirmed_absence()
         return False
     expect_status(answer, 204, read=False)
     return not reports_no_value(answer.headers.get(WARNING, ""))

@@ -26,7 +26,7 @@ from dynamo.client.codecs import NO_CODEC, T, decode_with
 from dynamo.client.conditions import condition_headers, unchanged_since
 from dynamo.client.conflicts import select_conflicts, why_no_conflicts
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
-from dynamo.client.errors import ConditionFailed, Conflict, Denied
+from dynamo.client.errors import ConditionFailed, Conflict, Denied, unconfirmed_absence
 from dynamo.client.headers import VCLOCK
 from dynamo.client.indexes import Indexes
 from dynamo.client.inheritance import Inheritance
@@ -50,7 +50,7 @@ from dynamo.client.values import Context, Found, has_conflict
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.watch import ReconnectingWatch
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError, OutOfSpace, QuorumError, only_stand_ins
+from dynamo.errors import DynamoError, OutOfSpace, QuorumError
 
 KeyName = TypeVar("KeyName", bound=Name)
 
@@ -383,7 +383,7 @@ class BucketClient(CacheAside[T]):
                 return result
             raise
         if revision is None and not (seen or seen.reached_primary):  # a value may exist
-            raise only_stand_ins()
+            raise unconfirmed_absence()
         shared = self._client_parts
         # In a consistent bucket, the context is the condition.
         needs_condition = needs_majority or self._requests.bucket not in shared.checked
@@ -407,7 +407,7 @@ class BucketClient(CacheAside[T]):
             reading["sloppy_quorum"] = False
         seen = await self.get(key, **reading)
         if await self._could_hide_value(seen, options):
-            raise only_stand_ins()
+            raise unconfirmed_absence()
         if self._resolve is None and has_conflict(seen):
             raise Conflict(seen.siblings)
         return SharedRead(seen.as_stored(), asked_at_s, time.monotonic())

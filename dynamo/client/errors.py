@@ -34,7 +34,14 @@ import pickle
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
+from dynamo.errors import (
+    BadRequest,
+    DeadlineExceeded,
+    DynamoError,
+    QuorumError,
+    in_plain_words,
+    only_stand_ins,
+)
 
 if TYPE_CHECKING:
     from dynamo.core.values import Value
@@ -237,3 +244,9 @@ class RateLimited(Refused):
     def __init__(self, text: str, retry_after_s: float) -> None:
         super().__init__(429, f"{text}; try again in {retry_after_s:g} s")
         self.retry_after_s = retry_after_s
+
+
+def unconfirmed_absence(missing: str = "the key") -> QuorumError:
+    """Make the error for something that only stand-ins reported as missing."""
+    error = only_stand_ins(missing)
+    return in_plain_words(error, error.reason.replace("; ", ": ", 1))

@@ -8,8 +8,9 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol, TypeVar
 
+from dynamo.client.errors import unconfirmed_absence
 from dynamo.client.options import GetOptions
-from dynamo.errors import DynamoError, QuorumError, only_stand_ins
+from dynamo.errors import DynamoError, QuorumError
 
 ACCEPT_STAND_INS: Final = (
     "To accept the stand-ins' answer, pass allow_partial=True (--allow-partial on the command"
@@ -31,7 +32,7 @@ _Result = TypeVar("_Result", bound=ReadResult)
 
 def unconfirmed_miss_error() -> QuorumError:
     """Make the error for a read that accepts `allow_partial`, but was not given it."""
-    error = only_stand_ins()
+    error = unconfirmed_absence()
     error.add_note(ACCEPT_STAND_INS)
     return error
 

@@ -12,7 +12,7 @@ from dynamo.commands.bucket_names import check_bucket_argument
 from dynamo.commands.key_requests import KeyTarget
 from dynamo.commands.remedies import with_available_remedies
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
-from dynamo.errors import QuorumError
+from dynamo.errors import QuorumError, in_plain_words
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, validate_quorum, with_node_options
 
@@ -241,9 +241,9 @@ def key_target_options(command: Command) -> Command:
         try:
             command(where, **others)
         except QuorumError as error:
-            offered = click.get_current_context().params
-            notes = getattr(error, "__notes__", ())
-            error.__notes__ = [with_available_remedies(note, offered) for note in notes]
+            if error.explanation:
+                offered = click.get_current_context().params
+                in_plain_words(error, with_available_remedies(error.explanation, offered))
             raise
 
     return with_target

@@ -19,7 +19,7 @@ import click
 from dynamo.client.answers import Json, JsonObject
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
-from dynamo.client.errors import ConditionFailed
+from dynamo.client.errors import ConditionFailed, unconfirmed_absence
 from dynamo.client.indexes import Indexes
 from dynamo.client.inheritance import Inheritance, as_utf8
 from dynamo.client.options import PutOptions, StoreOptions
@@ -29,7 +29,7 @@ from dynamo.commands.bucket_names import is_database_name
 from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, print_receipt
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError, QuorumError, only_stand_ins
+from dynamo.errors import DynamoError, QuorumError
 from dynamo.shell import shell_command
 from dynamo.terminal.options import given_credential_options, typed_connection_options
 
@@ -299,7 +299,7 @@ async def put(
                 target.key, pr=target.pr, sloppy_quorum=target.sloppy, allow_partial=True
             )
             if not (found or found.reached_primary):  # `put` has no --allow-partial to suggest
-                raise only_stand_ins()
+                raise unconfirmed_absence()
             if found:
                 value = _with_format_of(found, value)
             options["keep"] = "all" if ttl_s is None else "indexes,metadata,links"

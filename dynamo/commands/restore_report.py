@@ -26,6 +26,8 @@ _PLANNED: Final[dict[Verdict, str]] = {
     "replaced": "would overwrite",
     "rolled_back": "would roll back",
     "undecided": "may change or conflict (large collections are not compared)",
+    "deleted": "would not restore (deleted after the dump)",
+    "missing": "would not restore (missing from this cluster)",
 }
 
 _COUNTED: Final[dict[tuple[Verdict, ...], tuple[str, str]]] = {

@@ -7,6 +7,7 @@ which their owner may have chosen for a backup job.
 import os
 import stat
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -83,6 +84,35 @@ def require_private_key(path: Path) -> None:
         remedy = f"run `{group} && {shell_command('chmod', '640', path)}` as root"
     raise ConfigError(
         f"the private key {path} is accessible to other accounts (mode"
-        f" {stat.S_IMODE(found.st_mode):o}); {remedy}, or mount the Kubernetes secret with"
-        " defaultMode 0440 and an fsGroup"
+        f" {stat.S_IMODE(found.st_mode):o}); {remedy}. {secret_remedies()}"
+    )
+
+
+def secret_remedies() -> str:
+    """How to make a container's secret private, given that it is mounted read-only."""
+    return (
+        "A Compose secret keeps the owner and mode of its source file, so run"
+        f" `chown {os.geteuid()} FILE && chmod 400 FILE` on the host; if it has no file, set"
+        f' uid: "{os.geteuid()}" and mode: 0400. Mount a Kubernetes secret with defaultMode 0440'
+        " and an fsGroup"
+    )
+
+
+def explain_denied_read(path: Path) -> str:
+    """Which account may not read a private file, and the remedy."""
+    if os.name != "posix":
+        return f"this account may not read {path}; grant it read access"
+    import pwd
+
+    user = str(os.geteuid())
+    with suppress(KeyError):
+        user = f"{pwd.getpwuid(os.geteuid()).pw_name} ({user})"
+    try:
+        found = path.stat()
+    except OSError:
+        return f"user {user} may not enter a directory above {path}; check their owners and modes"
+    return (
+        f"user {user} may not read {path} (owner {found.st_uid}, mode"
+        f" {stat.S_IMODE(found.st_mode):o}); run `{shell_command('chown', str(os.geteuid()), path)}"
+        f" && {shell_command('chmod', '400', path)}` as root. {secret_remedies()}"
     )

@@ -18,9 +18,10 @@ from typing import Final, TypeVar, get_type_hints
 
 import msgspec
 
-from dynamo.core.buckets.ignored_properties import RIAK_ONLY, ignored_property_errors
+from dynamo.core.buckets.ignored_properties import CUSTOM_PREFIX, RIAK_ONLY, ignored_property_errors
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
+    DEPTH_MAX,
     TYPE_DEFAULTS,
     coerce_properties,
     describe_allowed_values,
@@ -341,6 +342,13 @@ def _odd_character(text: str, error: tomllib.TOMLDecodeError) -> str:
 
 def _cluster(path: Path, table: _Raw) -> ClusterConfig:
     config = _convert(path, "cluster", table, ClusterConfig)
+    config = replace(
+        config,
+        type_defaults=_with_implied_properties(config.type_defaults),
+        bucket_types={
+            name: _with_implied_properties(own) for name, own in config.bucket_types.items()
+        },
+    )
     _check_properties(path, "bucket_defaults", DEFAULTS, config.bucket_defaults)
     _check_effect(path, "bucket_defaults", DEFAULT_BUCKET_TYPE, config.bucket_defaults, DEFAULTS)
     _check_properties(path, "type_defaults", TYPE_DEFAULTS, config.type_defaults)
@@ -353,6 +361,13 @@ def _cluster(path: Path, table: _Raw) -> ClusterConfig:
         inherited = with_type_defaults(coerce_properties(config.type_defaults)[0])
         _check_effect(path, title, name.encode(), config.bucket_types[name], inherited)
     return config
+
+
+def _with_implied_properties(given: Mapping[str, object]) -> Mapping[str, object]:
+    """Riak requires `dvv_enabled = false` with `last_write_wins`, but it has no effect here."""
+    if coerce_properties(given)[0].get("last_write_wins"):
+        return {"dvv_enabled": False, **given}
+    return given
 
 
 def _check_effect(
@@ -376,7 +391,13 @@ def _check_properties(
     """Check the names and values of bucket properties."""
     where = f"{path}: [cluster.{title}]"
     for name in given:
-        if name not in known_property_names():
+        if name.startswith(CUSTOM_PREFIX):
+            if not _is_json_value(given[name]):
+                raise ConfigError(
+                    f"{where} {name} is {_shown(given[name])}, but must be a JSON value at most"
+                    f" {DEPTH_MAX} levels deep; put dates, times, inf and nan in quotes"
+                )
+        elif name not in known_property_names():
             meant = _meant_property(name)
             advice = f"did you mean {meant}?" if meant else _advice_for(name)
             raise ConfigError(f"{where} unknown property {_shown(name)}; {advice}")
@@ -400,6 +421,14 @@ def _check_properties(
         }.get(name)
         allowed = right or describe_allowed_values(name)
         raise ConfigError(f"{where} {name} is {_shown(made[name])}, but must be {allowed}")
+
+
+def _is_json_value(value: object) -> bool:
+    try:
+        json.dumps(value, allow_nan=False)
+    except (TypeError, ValueError):
+        return False
+    return not coerce_properties({CUSTOM_PREFIX: value})[1]
 
 
 def _meant_property(name: str) -> str | None:
@@ -443,9 +472,21 @@ def _convert(path: Path, title: str, table: _Raw, cls: type[_T]) -> _T:
         # Take the setting's name from the end of msgspec's message, "at `$.setting...`". The rest
         # of that message is about Python types.
         (name,) = re.findall(r"\$\.(\w+)", str(error))
-        raise ConfigError(
-            f"{path}: [{title}] {name} is {_shown(table[name])}, but must be {_wanted(cls, name)}"
-        ) from error
+        message = f"{name} is {_shown(table[name])}, but must be {_wanted(cls, name)}"
+        if _is_valid_without_quotes(cls, name, table[name]):
+            message += "; remove the quotes"
+        raise ConfigError(f"{path}: [{title}] {message}") from error
+
+
+def _is_valid_without_quotes(cls: type[_T], name: str, value: object) -> bool:
+    if not isinstance(value, str):
+        return False
+    try:
+        unquoted = tomllib.loads(f"value = {value}")["value"]
+        msgspec.convert(unquoted, get_type_hints(cls, include_extras=True)[name])
+    except (ValueError, TypeError, RecursionError, msgspec.ValidationError):
+        return False
+    return True
 
 
 def _wanted(cls: type[_T], name: str) -> str:

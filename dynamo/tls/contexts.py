@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from dynamo.errors import ConfigError
-from dynamo.files.private_files import require_private_key
+from dynamo.files.private_files import explain_denied_read, require_private_key
 from dynamo.settings.schema import NodeConfig
 from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri_in_certificate
 
@@ -107,6 +107,7 @@ def load_tls_contexts(named: Mapping[str, CertificateFiles], uri: str) -> TlsCon
     of_regions: tuple[ssl.SSLContext, ...] = ()
     for setting, files in named.items():
         require_private_key(files.key)
+        _require_readable(setting, files)
         with _explain_errors(setting, files):
             if files.authority:
                 of_peers = _peer_contexts(files, uri)
@@ -116,6 +117,17 @@ def load_tls_contexts(named: Mapping[str, CertificateFiles], uri: str) -> TlsCon
             for_clients = _context(ssl.PROTOCOL_TLS_SERVER, files, ssl.TLSVersion.TLSv1_2)
             shown[setting] = _presented_certificate(files)
     return TlsContexts(shown, for_clients, of_peers[0], of_peers[1], of_regions)
+
+
+def _require_readable(setting: str, files: CertificateFiles) -> None:
+    """Name a file that the node may not read, because OpenSSL's error does not."""
+    for path in filter(None, files):
+        try:
+            path.open("rb").close()
+        except PermissionError as error:
+            raise ConfigError(f"[node] {setting}: {explain_denied_read(path)}") from error
+        except OSError:
+            continue  # `_explain_errors` says which files are needed
 
 
 def _context(

@@ -560,6 +560,21 @@ const scenarios = {
     assert.equal(watch.count, 4);
   },
 
+  async missed_quorum_begins_with_the_plain_explanation() {
+    const riak = "W-value unsatisfied: 1/2";
+    for (const [code, rest, explanation, message] of [
+      ["quorum-not-met", "\nw needs 2: retry", "w needs 2: retry", `w needs 2 (${riak}): retry`],
+      ["quorum-not-met", "\nn2 failed", "", `too few replicas responded (${riak})\nn2 failed`],
+      ["out-of-space", "\nn1 has no disk space", "", `n1 has no disk space (${riak})`],
+    ]) {
+      const url = await serve((_, response) => {
+        response.writeHead(503, { "X-Dynamo-Error": code, "X-Dynamo-Explanation": explanation });
+        response.end(`${riak}${rest}\n`);
+      });
+      await assert.rejects(new Client(url).bucket("b").get("k"), { code, message });
+    }
+  },
+
   async watch_keeps_a_key_that_it_cannot_read() {
     const ended = { ended: true, code: "not-ready", error: "stopping" };
     const connections = [

@@ -7,6 +7,7 @@ from dynamo.client.answers import reports_no_value
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, encode_with
+from dynamo.client.errors import unconfirmed_absence
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
@@ -22,7 +23,7 @@ from dynamo.core.bulk.bulk import (
 )
 from dynamo.core.encoding.header_values import is_valid_term
 from dynamo.core.expiry.ttl import lifetime_errors
-from dynamo.errors import BadRequest, only_stand_ins
+from dynamo.errors import BadRequest
 
 _Delete = Name | tuple[Name, Context | None]
 
@@ -128,7 +129,7 @@ def _warn_if_at_stand_ins(result: BulkResult) -> None:
 def _key_existed(result: BulkResult) -> bool:
     if result.primaries == 0:
         if result.status != 204 and not reports_no_value(result.warning or ""):
-            raise only_stand_ins()
+            raise unconfirmed_absence()
         warn_of_stand_ins(UNDELETED)
     return result.status == 204 and not reports_no_value(result.warning or "")
 

@@ -39,7 +39,7 @@ from dynamo.client.datatypes.operations import (
     map_operation,
     set_operation,
 )
-from dynamo.client.errors import BadAnswer, Refused
+from dynamo.client.errors import BadAnswer, Refused, unconfirmed_absence
 from dynamo.client.headers import parse_ttl_s
 from dynamo.client.misses import read_and_confirm_miss
 from dynamo.client.options import (
@@ -56,7 +56,7 @@ from dynamo.client.values import Context
 from dynamo.core.datatypes.content import FIELD_KINDS
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.support.error_codes import ErrorCode
-from dynamo.errors import BadRequest, DynamoError, only_stand_ins
+from dynamo.errors import BadRequest, DynamoError
 
 _V = TypeVar("_V")
 
@@ -171,7 +171,7 @@ class DataTypeKey(Generic[_V]):
         if not seen.reached_primary and seen.continuation:
             seen = await self._fetch([], reading)
         if not seen.reached_primary and not (seen.exists and has_items(seen.value)):
-            raise only_stand_ins("the item to remove" if seen.exists else "the key")
+            raise unconfirmed_absence("the item to remove" if seen.exists else "the key")
         return _warn_if_only_stand_ins(seen, "the removed items may still be present")
 
     async def _ask(

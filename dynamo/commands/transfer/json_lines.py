@@ -24,7 +24,8 @@ SHORT_CHARS_MAX: Final = 2**20
 _RECORD: Final = Decoder(Record)
 _FIELDS: Final = Decoder(dict[str, Raw])
 _TEXT: Final = Decoder(str)
-_VALUES: Final = ("value", "value_base64")
+_VALUES: Final = ("value", "value_base64", "json")
+_LINE_FIELDS: Final = (*Record.__struct_fields__, "json")
 
 _TYPE_TAGS: Final = frozenset({"$oid", "$uuid", "$numberInt", "$numberLong", "S", "N"})
 """mongoexport and DynamoDB wrap a key in an object with one of these fields: `{"S": "ann"}`."""
@@ -68,8 +69,10 @@ def read_json_lines(
         yield number, record
 
 
-def split_record_fields(text: str) -> dict[str, Raw]:
-    """Split the JSON of a `Record` into its fields, without decoding them.
+def split_record_fields(
+    text: str, names: tuple[str, ...] = Record.__struct_fields__
+) -> dict[str, Raw]:
+    """Split the JSON of a `Record` into its fields, which may have these `names`, undecoded.
 
     All fields except the value may together have at most `SHORT_CHARS_MAX` characters.
 
@@ -77,18 +80,16 @@ def split_record_fields(text: str) -> dict[str, Raw]:
         ValueError: the text has unknown fields, or is not a JSON object.
     """
     if "\\ud" not in text:
-        fields = _fields(text, Record.__struct_fields__, forbids_others=True)
+        fields = _fields(text, names, forbids_others=True)
     else:
         # Metadata may contain lone surrogates, which msgspec rejects. Mask them during decoding
         # with the byte 0xff, which never occurs in UTF-8.
         hidden = Raw(text.encode().replace(b"\\ud", b"\\n\xff"))
         fields = {
             name: Raw(bytes(field).replace(b"\\n\xff", b"\\ud"))
-            for name, field in _fields(
-                hidden, Record.__struct_fields__, forbids_others=True
-            ).items()
+            for name, field in _fields(hidden, names, forbids_others=True).items()
         }
-    if unknown := [name for name in fields if name not in Record.__struct_fields__]:
+    if unknown := [name for name in fields if name not in names]:
         raise ValueError(
             f"unknown field {unknown[0]!r:.80} in a key/value record. {OTHER_LAYOUT}, such as"
             f" --key {_quoted(_first_path(fields))}"
@@ -107,7 +108,8 @@ def _record(text: str) -> Record:
         record = None
     if record is not None and (record.value is not None or record.value_base64 or record.deleted):
         return record
-    fields = split_record_fields(text)
+    fields = split_record_fields(text, _LINE_FIELDS)
+    document = fields.pop("json", None)
     key = fields.pop("key", None)
     value = fields.pop("value", None)
     record = from_json(msgspec.json.encode(fields), _RECORD)
@@ -115,6 +117,10 @@ def _record(text: str) -> Record:
         record.key = _key(key)
     if value is not None:
         _set_value(record, value)
+    if document is not None:  # as in a bulk put, a string keeps its quotes
+        if record.value is not None or record.value_base64 is not None:
+            raise ValueError("json replaces value and value_base64: specify only one of the three")
+        _set_json(record, document)
     return record
 
 
@@ -225,6 +231,10 @@ def _set_value(record: Record, field: Raw) -> None:
     if written.startswith(b'"'):
         record.value = from_json(written, _TEXT)
     else:
-        text = msgspec.json.format(written, indent=-1).decode()
-        record.value = _Null(text) if text == "null" else text
-        record.content_type = record.content_type or JSON_TYPE
+        _set_json(record, field)
+
+
+def _set_json(record: Record, field: Raw) -> None:
+    text = msgspec.json.format(bytes(field), indent=-1).decode()
+    record.value = _Null(text) if text == "null" else text
+    record.content_type = record.content_type or JSON_TYPE

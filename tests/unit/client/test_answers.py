@@ -1,5 +1,7 @@
 """Parsing of HTTP responses into results and errors."""
 
+import pickle
+
 import pytest
 
 from dynamo.client.answers import (
@@ -10,7 +12,7 @@ from dynamo.client.answers import (
     parse_get_result,
     parse_json_object,
 )
-from dynamo.client.errors import BadAnswer, Refused, Unavailable
+from dynamo.client.errors import BadAnswer, Refused, Unavailable, unconfirmed_absence
 from dynamo.client.values import Context
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, QuorumError
@@ -197,3 +199,23 @@ def test_quorum_error_keeps_reason():
     body = b"W-value unsatisfied: 1/2\nadd nodes\nstored by 1 node; it may still take effect\n"
     error = error_of_5xx_answer(answer(503, body, x_dynamo_error="quorum-not-met"), read=False)
     assert (error.reason, error.__notes__) == ("add nodes", ["add nodes"])
+
+
+@pytest.mark.parametrize(
+    ("code", "reason", "explanation", "message"),
+    [
+        ("quorum-not-met", "", "w requires 2: retry", "w requires 2 ({}): retry"),
+        ("quorum-not-met", "", "", "too few replicas responded ({})"),
+        ("out-of-space", "n1 has no disk space", "", "n1 has no disk space ({})"),
+    ],
+)
+def test_quorum_error_begins_with_the_plain_explanation(code, reason, explanation, message):
+    riak_text = "W-value unsatisfied: 1/2"
+    body = f"{riak_text}\n{reason}".encode()
+    failed = answer(503, body, x_dynamo_error=code, x_dynamo_explanation=explanation)
+    error = error_of_5xx_answer(failed, read=False)
+    assert str(error) == str(pickle.loads(pickle.dumps(error))) == message.format(riak_text)
+
+
+def test_unconfirmed_absence_begins_with_the_plain_explanation():
+    assert str(unconfirmed_absence()).startswith("only stand-ins responded")

@@ -236,7 +236,7 @@ async def test_failed_get_reports_cause_and_unreachable_nodes(node: FakeNode) ->
     done = await asyncio.to_thread(CliRunner().invoke, main, words)
     assert done.exit_code == 1
     first, *others = done.stderr.splitlines()
-    assert "R-value unsatisfied: 1/2" in first
+    assert first == "Error: too few replicas responded (R-value unsatisfied: 1/2)"
     assert [url in line for url, line in zip(dead, others, strict=True)] == [True, True]
 
 

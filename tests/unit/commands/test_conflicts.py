@@ -63,7 +63,7 @@ async def test_unreadable_key_is_reported_and_fails_the_command(node):
     node.says("GET /buckets/b/keys/lost", status=503)
     done = await run(node, "keys", "b", "--conflicts")
     assert (done.exit_code, done.stdout) == (1, "k\n")
-    assert "cannot read lost: R-value unsatisfied" in done.stderr
+    assert "cannot read lost: too few replicas responded" in done.stderr
     assert "checked 2 keys: 1 with conflicts" in done.stderr
 
 

@@ -364,6 +364,8 @@ async def test_roll_back_replaces_exactly_the_named_keys():
         words = "restore", "--roll-back", "--bucket", "b", str(DUMP), "--key", "k1", "--key"
         assert (await own.run(*words, "typo")).exit_code == 1
         assert await bodies(own, "k1") == [b"bad"]
+        planned = await own.run(*words, "k3", "--dry-run")
+        assert "would not restore (deleted after the dump): default/b/k3\n" in planned.stdout
         done = await own.run(*words, "k3")
         assert (done.exit_code, done.stdout.splitlines()[0]) == (0, "rolled back 1 key")
         found = [await bodies(own, name) for name in ("k1", "k10", "k3")]

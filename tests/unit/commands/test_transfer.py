@@ -266,3 +266,24 @@ async def test_slow_import_from_pipe_shows_progress(at, monkeypatch):
     done = await run(at, "import", "b", f"/dev/fd/{reading}")
     os.close(reading)
     assert "importing: 2 keys" in done.stderr
+
+
+@pytest.mark.parametrize("document", ['{"a":[1.50]}', '"text"', "null"])
+async def test_import_stores_the_json_field_like_a_bulk_put(at, file, document):
+    done = await run(at, "import", "b", file(f'{{"key": "k", "json": {document}, "ttl_s": 60}}'))
+    assert done.exit_code == 0, done.output
+    found = await at.client.bucket("b").get("k")
+    [value] = found.siblings
+    assert (value.body, value.content_type) == (document.encode(), "application/json")
+    assert found.ttl_s is not None
+
+
+async def test_import_rejects_json_together_with_a_value(at, file):
+    done = await run(at, "import", "b", file('{"key": "k", "json": 1, "value": "2"}'))
+    assert (done.exit_code, "only one" in done.stderr, await texts(at)) == (1, True, {})
+
+
+@pytest.mark.parametrize(("text", "status"), [("", 1), ("\n \n", 1), ("key,value\n", 0)])
+async def test_import_rejects_a_file_without_a_record_or_header(at, file, text, status):
+    done = await run(at, "import", "b", file(text))
+    assert (done.exit_code, "is empty" in done.stderr) == (status, bool(status))

@@ -100,7 +100,9 @@ async def test_missed_quorum_is_explained_for_reads_bulk_requests_and_queries():
     assert first_line == "R-value unsatisfied: 1/2"
     assert "r=1" in explanation
     error = error_of_5xx_answer(HttpAnswer(**read._asdict()), read=True)
-    assert (str(error), error.reason, error.__notes__) == (first_line, "", [explanation])
+    cause, _, remedy = explanation.partition(": ")
+    assert (str(error), error.reason) == (f"{cause} ({first_line}): {remedy}", "")
+    assert error.explanation == explanation
     [result] = json.loads(bulk.body)["results"]
     assert (result["code"], result["error"]) == ("quorum-not-met", first_line)
     assert result["explanation"] == explanation

@@ -136,6 +136,7 @@ def test_check_accepts_ports_in_use_only_while_the_node_runs(home):
         (0, 0o640, True),
         (0, 0o660, False),
         (0, 0o644, False),
+        (0, 0o444, False),
     ],
 )
 def test_group_may_read_only_a_key_that_the_node_does_not_own(
@@ -154,7 +155,7 @@ def test_group_may_read_only_a_key_that_the_node_does_not_own(
         if is_accepted:
             require_private_key(key)
         else:
-            with pytest.raises(ConfigError, match="chmod"):
+            with pytest.raises(ConfigError, match=f"chmod.*Compose.*chown {NODE_ACCOUNT} FILE"):
                 require_private_key(key)
 
 

@@ -407,9 +407,12 @@ def test_write_omits_defaults(tmp_path):
         ('[cluster.bucket_types.t]\npw = "most"', ["pw", '"one"', '"quorum"', '"all"']),
         ('[cluster.bucket_defaults]\nallow_mult = "maybe"', ["allow_mult", "true or false"]),
         (
-            "[cluster.bucket_types.t]\nlast_write_wins = true",
+            "[cluster.bucket_types.t]\nlast_write_wins = true\ndvv_enabled = true",
             ["dvv_enabled", "last_write_wins", "false"],
         ),
+        ("[cluster.bucket_types.t]\nx_since = 2026-01-01", ["x_since", "quotes"]),
+        ("[cluster.bucket_types.t]\nx_limit = [inf]", ["x_limit", "quotes"]),
+        (f"[cluster.bucket_types.t]\nx_deep = {'[' * 99}{']' * 99}", ["x_deep", "levels"]),
         ('[cluster.bucket_types.t]\ndatatype = "tree"', ["counter, gset, hll, map, set"]),
         (
             '[cluster.bucket_types.t]\ndatatype = "set"\nwrite_once = true',
@@ -444,3 +447,34 @@ def test_write_shared_omits_per_node_settings(file: Write) -> None:
     write_shared(settings, path)
     assert load_shared(path) == settings
     assert "http_port" not in path.read_text()
+
+
+@pytest.mark.parametrize("table", ["bucket_defaults", "type_defaults", "bucket_types.t"])
+def test_custom_property_is_accepted_as_over_http(file: Write, table: str) -> None:
+    cluster = load(file(f'{MINIMAL}[cluster.{table}]\nx_note = {{by = ["ann"]}}')).cluster
+    tables = cluster.bucket_defaults, cluster.type_defaults, *cluster.types.values()
+    assert {"x_note": {"by": ["ann"]}} in tables
+
+
+@pytest.mark.parametrize("table", ["type_defaults", "bucket_types.t"])
+def test_last_write_wins_implies_that_dvv_is_disabled(file: Write, table: str) -> None:
+    short = f"{MINIMAL}[cluster.{table}]\nlast_write_wins = true\n"
+    implied = load(file(short)).cluster
+    explicit = load(file(f"{short}dvv_enabled = false")).cluster
+    assert (implied, implied.fingerprint()) == (explicit, explicit.fingerprint())
+
+
+@pytest.mark.parametrize(
+    ("line", "is_advised"),
+    [
+        ('http_port = "8098"', True),
+        ('hinted_handoff = "false"', True),
+        ('http_port = "99999"', False),
+        ('http_port = "http"', False),
+        ("http_port = 99999", False),
+    ],
+)
+def test_error_mentions_quotes_if_they_are_the_mistake(
+    file: Write, line: str, is_advised: bool
+) -> None:
+    assert ("remove the quotes" in refusal(file(MINIMAL + line))) == is_advised

@@ -1,6 +1,8 @@
 """Creation, validation and live reloading of certificates."""
 
 import asyncio
+import errno
+import os
 import shutil
 import ssl
 import stat
@@ -257,3 +259,17 @@ def test_open_ports_are_refused(settings, open_ports):
         refusals_of_open_ports(NodeConfig(node_id="n1", data_dir=Path("x"), **settings))
     )
     assert [port for port in (8098, 9098) if f":{port} " in output] == open_ports
+
+
+def test_unreadable_key_is_reported_with_its_name_and_the_user(tmp_path, monkeypatch):
+    issued(tmp_path, "n1")
+    key, real_open = tmp_path / "n1/node.pem", Path.open
+
+    def denying_open(path, *arguments, **options):  # root could read the file whatever its mode
+        if path == key:
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return real_open(path, *arguments, **options)
+
+    monkeypatch.setattr(Path, "open", denying_open)
+    with pytest.raises(ConfigError, match=rf"user .*{os.geteuid()}.* may not read {key} .*chown"):
+        loaded(tmp_path / "n1")

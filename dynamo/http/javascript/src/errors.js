@@ -3,6 +3,7 @@
 const UPGRADE_NODES = "the node runs release 0.14.0; upgrade all nodes first, and then the clients";
 const ADVISED_PARAMETERS =
   /\b(allow_partial|sloppy_quorum|sloppy_condition|node_confirms|as_object|max_results)\b/g;
+const UNSATISFIED = /^\w+-value unsatisfied: \d+\/\d+(\n|$)/;
 
 export const STAND_INS = "no primary of the key is reachable, so it may exist; try again later";
 
@@ -89,9 +90,19 @@ export function errorOfResponse({ status, headers, text }, isWrite) {
 /** Converts the result of a key that has failed within a bulk request or a range. */
 export function errorOfResult({ status, definite, explanation, code, error }) {
   let message = error || `HTTP status ${status}`;
-  if (explanation && !message.includes(explanation)) message += `\n${explanation}`;
+  if (UNSATISFIED.test(message)) message = inPlainWords(message, explanation, code);
+  else if (explanation && !message.includes(explanation)) message += `\n${explanation}`;
   if (message.includes("does not support the query parameter keep:")) message = UPGRADE_NODES;
   const toOption = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
   message = message.replace(ADVISED_PARAMETERS, toOption);
   return new DynamoError(code ?? "unavailable", message, { status, definite: Boolean(definite) });
+}
+
+/** Moves Riak's text, such as "W-value unsatisfied: 1/2", behind the cause that it stands for. */
+function inPlainWords(message, explanation, code) {
+  const [riakText, ...lines] = message.split("\n");
+  const reason = code === "out-of-space" && lines[0];
+  const text = explanation || reason || "too few replicas responded";
+  const explained = text.replace(/: |$/, (colon) => ` (${riakText})${colon}`);
+  return [explained, ...lines.filter((line) => line !== text)].join("\n");
 }
