@@ -16,9 +16,11 @@ from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, 
 from dynamo.commands.status_notes import stale_read_notes
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import Hints
+from dynamo.core.reports.node_health import NodeHealth
 from dynamo.core.reports.slow_links import SlowLink
 from dynamo.core.reports.stale_reads import judge_stale_reads
 from dynamo.core.reports.transfer_rules import describe_slow_links, stall_findings
+from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import DynamoError
 from dynamo.local.discovery import urls_of_local_cluster
@@ -57,7 +59,7 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
     if as_json:
         print_json(msgspec.to_builtins({node: of and of.hints for node, of in each.items()}))
     else:
-        _print(each)
+        _print(each, asyncio.run(_ask_health_if_pending(urls, each)))
 
 
 async def _ask(urls: Sequence[str]) -> _HintsByNode:
@@ -74,6 +76,15 @@ async def _ask(urls: Sequence[str]) -> _HintsByNode:
     }
 
 
+async def _ask_health_if_pending(urls: Sequence[str], each: _HintsByNode) -> Sequence[NodeHealth]:
+    """The nodes' health, which shows whether they can store hints; empty if it is unavailable."""
+    if any(kept.hints for report in each.values() if report for kept in report.hints):
+        with suppress(DynamoError):
+            async with connect_to_one_node(urls) as asked:
+                return parse_report(await asked.client.health(), Health).nodes
+    return ()
+
+
 async def _hints_of_node(url: str) -> Hints | None:
     with suppress(DynamoError):
         async with Client([url], timeout_s=PING_S_MAX, **given_credential_options()) as client:
@@ -81,7 +92,7 @@ async def _hints_of_node(url: str) -> Hints | None:
     return None
 
 
-def _print(each: _HintsByNode) -> None:
+def _print(each: _HintsByNode, nodes: Sequence[NodeHealth]) -> None:
     table = new_table("node", "target", "hints", "bytes", "oldest", "target status")
     for node, of in each.items():
         if of is None:
@@ -102,7 +113,7 @@ def _print(each: _HintsByNode) -> None:
     plain_console().print(table if table.row_count else none)
     # The note goes to standard error, because scripts read every line of output as a table row.
     rows = {NodeId(node): None if of is None else of.hints for node, of in each.items()}
-    for note in (*_progress_notes(each), *stale_read_notes(judge_stale_reads(rows))):
+    for note in (*_progress_notes(each), *stale_read_notes(judge_stale_reads(rows, nodes))):
         click.echo(escape_unprintable(with_connection_options(note)), err=True)
     warn_of_silent_nodes(silent)
 

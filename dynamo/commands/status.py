@@ -369,9 +369,7 @@ def _print(first: _StatusReports, seen: _StatusReports) -> None:
     counts = pluralize(len(members.present_members), "node")
     if has_machines:
         counts += f" on {pluralize(len(machines), 'machine')}"
-    # Scripts match this wording, as in "5 answer". It counts the nodes that answer the first node,
-    # so it stays below the total during a network partition.
-    counts += f", {pluralize(len(first.vitals) or 1, 'answers', 'answer')}"
+    counts += f", {_describe_answers(first, seen)}"
     level = members.level
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {seen.seen_from}")
     nodes = (
@@ -414,7 +412,8 @@ def _print(first: _StatusReports, seen: _StatusReports) -> None:
         for note in seen.traffic_notes:
             console.print(escape_unprintable(f"  {note}"))
     if (hidden := seen.hidden_writes).sentence:
-        console.print(escape_unprintable(hidden.sentence))
+        unknown = f" The count excludes {list_nodes(hidden.silent)}." if hidden.silent else ""
+        console.print(escape_unprintable(hidden.sentence + unknown))
     if hidden.to_do:
         console.print(escape_unprintable(f"  What to do: {hidden.to_do}"))
     if exposed := [node for node, vitals in seen.vitals.items() if vitals.is_unprotected]:
@@ -422,6 +421,19 @@ def _print(first: _StatusReports, seen: _StatusReports) -> None:
             f"Other machines can reach {list_nodes(exposed)} without a password or certificate"
         )
         console.print(escape_unprintable(f"{message}; see docs/operate/security.md."))
+
+
+def _describe_answers(first: _StatusReports, seen: _StatusReports) -> str:
+    """How many nodes answer the first node, which stays below the total in a network partition.
+
+    Scripts match this wording, as in "5 answer".
+    """
+    if first.health is None and len(first.members.present_members) > 1:
+        return f"only {first.members.node} was asked"
+    answers = pluralize(len(first.vitals) or 1, "answers", "answer")
+    if cut_off := len(seen.vitals.keys() - first.vitals.keys()):
+        return f"{answers} {first.members.node}, {cut_off:,} cut off"
+    return answers
 
 
 def _state_text(member: Member, node_health: NodeHealth | None, seen: _StatusReports) -> str:
@@ -545,4 +557,7 @@ def _other_finding_lines(verdict: Verdict) -> Iterator[str]:
 def _loop_lag_lines(seen: _StatusReports) -> Iterator[str]:
     """The lag is not a column, because scripts count the table's fields from both ends."""
     if lags_ms := [vitals.event_loop_lag_ms for vitals in seen.vitals.values()]:
-        yield f"Event loop lag: lowest {min(lags_ms):,.1f} ms, highest {max(lags_ms):,.1f} ms."
+        extremes = f"lowest {min(lags_ms):,.1f} ms, highest {max(lags_ms):,.1f} ms"
+        silent = {member.node for member in seen.members.present_members} - seen.vitals.keys()
+        unknown = f"; unknown for {list_nodes(silent)}" if silent else ""
+        yield f"Event loop lag: {extremes}{unknown}."

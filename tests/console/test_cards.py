@@ -249,3 +249,49 @@ async def test_overview_states_whose_view_it_shows_and_what_was_compared(
     await tab.open("overview")
     await tab.shows(title)
     await tab.shows("view from n1, which cannot reach n17", ".state")
+
+
+@pytest.mark.parametrize("down", [(), ("n17",)])
+async def test_absence_is_reported_only_if_every_node_responded(tab, reports, down):
+    health = of_thirty_nodes(down=down)["health"]
+    nodes = [replace(n, vitals=n.vitals and replace(n.vitals, hints=[])) for n in health.nodes]
+    none = Tombstones(node="n1", held=0, owned=0, oldest_ms=None, settling_s_max=9, waits=[])
+    reports["health"] = replace(health, nodes=nodes)
+    reports["each/tombstones"] = {"n1": none} | dict.fromkeys(down)
+    reports["traffic"] = Traffic(requests_s=0, hot=[], notable=[], silent=down, period_s=600)
+    await serve(tab, reports)
+    await tab.open("overview")
+    for absent, unknown in (
+        ("No pending hints", "Hints on n17 are unknown"),
+        ("No tombstones", "Tombstones on n17 are unknown"),
+    ):
+        await tab.shows(unknown if down else absent)
+        await expect(tab.page.locator("main")).not_to_contain_text(absent if down else unknown)
+    await tab.open("traffic")
+    cards = await tab.page.locator("main section").all_text_contents()
+    assert {"unknown for n17" in card for card in cards} == {bool(down)}
+
+
+async def test_figures_name_the_nodes_that_they_exclude(tab, reports):
+    [first, *_] = reports["health"].nodes
+    health = of_thirty_nodes(per_machine=3)["health"]
+    reports["health"] = replace(health, nodes=[replace(first, machine="m1"), *health.nodes[1:]])
+    reports["regions"] = replace(reports["regions"], silent=["n17"])
+    reports["traffic"] = replace(reports["traffic"], silent=["n17"])
+    await serve(tab, reports)
+    await tab.open("overview")
+    for title in ("hints pending", "tombstones awaiting", "Region eu"):
+        await tab.shows("Excludes n17", f"section:has(h2:has-text('{title}'))")
+    await tab.shows("figures exclude n17", "tr.machine:has-text('2 of 3 up')")
+    await tab.shows("At least 1,234 keys were evicted")
+    await tab.shows("the time left is unknown")
+    await tab.open("traffic")
+    cards = await tab.page.locator("main section").all_text_contents()
+    assert all("Excludes n17" in card for card in cards)
+
+
+async def test_overview_links_to_the_conflict_search(tab):
+    await tab.open("overview")
+    await tab.page.get_by_role("link", name="Find keys with conflicts").click()
+    await tab.shows("Keys", "nav [aria-current]")
+    assert tab.page.url.endswith("#keys/conflicts")

@@ -103,6 +103,25 @@ async def test_next_user_starts_from_a_clean_page_after_a_401(browser, secured):
         await expect(page.get_by_label("New value")).to_have_value("stored")
 
 
+async def test_back_after_logout_hides_the_key_until_its_user_returns(browser, secured):
+    url, client = secured
+    password = (await client.users.add("cleo")).password
+    await client.users.grant("cleo", ["dynamo.observe", "riak_kv.get"])
+    async with await browser.new_page() as page:
+        tab = Tab(page, url)
+        await page.goto(f"{url}/console#ring/payroll/ceo-salary")
+        await log_in_as(tab, "cleo", password)
+        await page.get_by_role("link", name="Overview", exact=True).click()
+        await tab.shows("Overview", "nav [aria-current]")
+        await tab.click("Log out cleo")
+        await expect(page.get_by_label("Username")).to_be_visible()
+        await page.go_back()
+        await expect(page).to_have_url(f"{url}/console")
+        await log_in_as(tab, "cleo", password)
+        await expect(page).to_have_url(f"{url}/console#ring/payroll/ceo-salary")
+        await tab.shows("Ring", "nav [aria-current]")
+
+
 async def test_typed_key_is_found_without_permission_to_list_types(browser, secured):
     url, client = secured
     await client.create_bucket_type("shop", {})

@@ -58,8 +58,7 @@ async def test_killed_node_appears_in_every_view_within_5_s(tab, cluster, client
             await bucket.get(key, pr=3)
         await tab.shows("1 hint pending for n4")
         await tab.shows(f"{held} ring partitions with 2 of 3", ".state")
-        # The health status already names n4, so the cards do not repeat it.
-        await expect(page.get_by_text("Excludes n4")).to_have_count(0)
+        await tab.shows("Excludes n4", "section:has(h2:has-text('hint pending'))")
 
         await tab.open("ring")
         await page.get_by_label("Bucket/key").fill(f"outage/{key}")
@@ -171,3 +170,4 @@ async def test_overview_lists_hidden_writes_and_escapes_keys(tab, client):
     await tab.shows("riak_kv.list_keys", "tr:has(th:has-text('closed'))")
     await tab.shows("4 in buckets that you are not permitted to list")
     await tab.shows("allow_mult=true")
+    await expect(tab.page.locator("main")).not_to_contain_text("feature level to 13")

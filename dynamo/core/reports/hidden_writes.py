@@ -23,8 +23,7 @@ _NAMED_MAX: Final = 3
 _NAME_CHARS_MAX: Final = 60
 
 _REMEDIES: Final = (
-    "The cause is `allow_mult=false`, which is the default until `dynamo cluster upgrade` raises"
-    " the feature level to 13. If it was set, return the bucket to the default policy with"
+    "The cause is `allow_mult=false`. Return the bucket to the default policy with"
     " `dynamo bucket reset`; if its type has that setting, use `allow_mult=true`."
     " To reject conflicting writes, send `If-Match` or use a bucket"
     ' type with `{"consistent": true}`. If the newest write should win, set `last_write_wins=true`.'

@@ -275,6 +275,30 @@ class QuorumOutlook:
         return f"{extent} {' and '.join(kinds)} with default quorums{where}{self._at}"
 
 
+def describe_failing_listings(seen: HealthSummary) -> str:
+    """The listings that are certain to fail because nodes are away; "" if there are none.
+
+    Stand-ins do not help them. With sloppy quorums, any node that is away may also hold the only
+    copies of a write, so N - R is the limit for the whole cluster (`coverage/hint_survey.py`).
+    """
+    situation = seen.situation
+    lost = [node.node for node in situation.nodes if node.partitions and node.node in seen.away]
+    machines = len({seen.machines[node] for node in lost})
+    lost_votes = machines if machines < situation.quorum_machines_max else len(lost)
+
+    def fails(read: ReadQuorum) -> bool:
+        needed = max(read.required_acks, read.pr)
+        return min(seen.live[read.n]) < needed or (read.sloppy and lost_votes > read.n - needed)
+
+    hit = [quorums for quorums in situation.quorums if lost and fails(quorums.read)]
+    if not hit:
+        return ""
+    names = [name for quorums in hit for name in situation.quorums[quorums]]
+    is_all = len(hit) == len(situation.quorums)
+    where = "" if is_all else f" in {list_nodes(names, 'types and buckets')}"
+    return f"listings, ranges and queries with default quorums{where}"
+
+
 def unmet_quorum_findings(outlook: QuorumOutlook) -> Iterator[Finding]:
     """Requests that fail for lack of nodes, whether or not a client has sent one yet."""
     if outlook.now:

@@ -70,9 +70,14 @@ _PROTECTED: Final = (
 
 def judge_stale_reads(
     hints_by_holder: Mapping[NodeId, Sequence[KeptHints] | None],
-    unable_to_store: Set[NodeId] = frozenset(),
+    nodes: Sequence[NodeHealth],
 ) -> StaleReads | None:
-    """None if no hint is known to be pending. A holder that did not respond maps to None."""
+    """None if no hint is known to be pending. A holder that did not respond maps to None.
+
+    `nodes` show whether the hints' targets can store them. That is unknown for any other target.
+    """
+    vitals = {node.node: node.vitals for node in nodes if node.vitals}
+    unable_to_store = {node for node, report in vitals.items() if cannot_store(report)}
     pending = [
         (holder, kept)
         for holder, rows in hints_by_holder.items()
@@ -90,6 +95,8 @@ def judge_stale_reads(
             targets[obstacle].add(kept.target)
         elif kept.early_delivery != EarlyDelivery.ACTIVE:
             unreported.add(holder)  # a newer release may report other reasons
+        elif kept.target not in vitals and not kept.removed:
+            unreported.add(kept.target)
     if holders:
         reasons = []
         remedies = []
@@ -100,17 +107,17 @@ def judge_stale_reads(
         sentence = f"Pending hints can cause stale reads: {'; '.join(reasons)}."
         return StaleReads(possible=True, sentence=sentence, to_do=" ".join(remedies))
     if unreported:
-        nodes = list_nodes(unreported)
+        silent = list_nodes(unreported)
         return StaleReads(
             possible=None,
-            sentence=f"Pending hints may cause stale reads: {nodes} did not report on this.",
+            sentence=f"Pending hints may cause stale reads: {silent} did not report on this.",
             to_do="Check that all nodes can be reached, and run the same release.",
         )
     if delayed := {kept.target for _, kept in pending if kept.slow_link or kept.is_stalled}:
-        nodes = list_nodes(delayed)
+        late = list_nodes(delayed)
         return StaleReads(
             possible=None,
-            sentence=f"Pending hints may cause stale reads: they may not reach {nodes} in time.",
+            sentence=f"Pending hints may cause stale reads: they may not reach {late} in time.",
         )
     return StaleReads(possible=False, sentence=_PROTECTED)
 
@@ -125,5 +132,5 @@ def stale_reads_in_cluster(nodes: Sequence[NodeHealth]) -> StaleReads | None:
     """`judge_stale_reads` for the members' health reports."""
     return judge_stale_reads(
         {node.node: None if node.vitals is None else node.vitals.hints for node in nodes},
-        {node.node for node in nodes if node.vitals and cannot_store(node.vitals)},
+        nodes,
     )

@@ -198,15 +198,19 @@ def _effect_on_clients(seen: HealthSummary, outlook: QuorumOutlook) -> str:
     if any(quorums.affects_readiness for quorums in seen.situation.invalid_quorums):
         return "Yes: requests that use the invalid default quorums are rejected."
     missed = 'stand-ins may return "not found" for keys that exist'
+    listings = quorum_rules.describe_failing_listings(seen)
+    also = listings and f" All {listings} fail."
     if outlook.now and outlook.working:
         message = f"Partly: {outlook.working} succeed, but {outlook.now} fail."
-        return message if seen.fewest_replicas else f"{message} In addition, {missed}."
+        return message + also if seen.fewest_replicas else f"{message} In addition, {missed}.{also}"
     if outlook.now:
-        return f"Yes: {outlook.now} fail."
+        return f"Yes: {outlook.now} fail.{also}"
     if seen.failing_fraction > request_rules.NOTICED_FRACTION:
-        return f"Yes: {counted}"
+        return f"Yes: {counted}{also}"
     if not seen.fewest_replicas:
-        return f"Possibly: {missed}. {counted}"
+        return f"Possibly: {missed}. {counted}{also}"
+    if listings:
+        return f"Partly: requests for single keys meet their quorums, but {listings} fail."
     if not requests:
         return f"Quorums can be met, but there were no requests {node_rules.LATELY}."
     if any(map(node_rules.is_slow, seen.situation.nodes)):

@@ -3,11 +3,13 @@
 import asyncio
 import json
 
+import msgspec
 import pytest
 
 from dynamo.commands import hints
 from tests.unit.commands.reporting import knows, run, words
 from tests.unit.commands.responses import EACH, hold, kept
+from tests.unit.core.reports.networks import views
 from tests.unit.http.nodes import until
 
 
@@ -36,11 +38,21 @@ async def test_hints_are_listed_by_holder_and_target(node):
 
 
 @pytest.mark.parametrize(
-    ("state", "note"),
-    [("active", "do not cause stale reads"), ("disabled", "`hints_before_reads`")],
+    ("state", "target", "note"),
+    [
+        ("active", {}, "do not cause stale reads"),
+        ("active", {"room_bytes": 0}, "can cause stale reads: n2 cannot store them"),
+        ("active", None, "may cause stale reads: n2 did not report"),
+        ("disabled", {}, "`hints_before_reads`"),
+    ],
 )
-async def test_note_says_whether_hints_can_cause_stale_reads(node, state, note):
+async def test_note_says_whether_hints_can_cause_stale_reads(node, state, target, note):
     knows(node, 2)
+    if target is None:
+        node.says("GET /admin/health", status=503, body=b"overloaded\n")
+    else:
+        health, _ = views(2, n2=target)["n1"]
+        node.reports("/admin/health", msgspec.to_builtins(health))
     hold(node, n1=[kept("n2", 2, early_delivery=state)], n2=[])
     done = await run("hints", node.url)
     assert (done.exit_code, len(words(done))) == (0, 2)

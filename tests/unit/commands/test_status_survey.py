@@ -99,6 +99,20 @@ async def test_other_views_do_not_change_what_the_first_node_reaches(nodes, brok
     assert f"5 nodes, {answering} answer" in output
 
 
+@pytest.mark.parametrize(
+    ("sides", "headline", "failing"),
+    [
+        ("n1 n2 | n3 n4 n5", "2 answer n1, 3 cut off", [True, True]),
+        ("n1 | n2 n3 n4 n5", "1 answers n1, 4 cut off", [True, False]),
+    ],
+)
+async def test_partition_accounts_for_all_nodes_and_for_listings(nodes, sides, headline, failing):
+    urls = serve(nodes, links_between(sides))
+    assert f"5 nodes, {headline}," in (await run("status", *urls)).stdout
+    shown = json.loads((await run("status --json", *urls)).stdout)["reachability"]["sides"]
+    assert ["listings, ranges and queries" in side["clients"] for side in shown] == failing
+
+
 async def test_advertised_addresses_are_never_asked(nodes):
     done = await run("status", serve(nodes, N1_ISOLATED)[0])
     assert "view from n1" in done.stdout

@@ -30,7 +30,7 @@ export function banner({ health, name }, views, current) {
     h(
       "details.seen-from",
       h("summary", h("span", "connected to "), h("b", health.node), ` ${clock(health.at_ms)} UTC`),
-      h("div", others.length ? others : "No other node's console is available."),
+      h("div", others.length ? others : "No other node's console is known to be reachable."),
     ),
     logOutButton(),
   );

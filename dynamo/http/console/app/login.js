@@ -46,10 +46,17 @@ export const logOutButton = () =>
   loggedIn() &&
   h("button.log-out", { onclick: () => afterDiscarding(logOut) }, `Log out ${loggedIn()}`);
 
-/** Mark the current history entry as the user's, or clear it if Back has led to another user's. */
+/**
+ * Mark the current history entry as the user's. If Back or a reload has led to the entry of a user
+ * who is not logged in, take its view out of the address bar until that user logs in again.
+ */
 export function claimHistoryEntry() {
   const user = loggedIn();
-  const owner = history.state?.user;
-  if (!user || owner === user) return;
-  history.replaceState({ user }, "", owner ? location.pathname : location.href);
+  const { user: owner, hiddenHash } = history.state ?? {};
+  if (!user) {
+    if (owner && location.hash)
+      history.replaceState({ user: owner, hiddenHash: location.hash }, "", location.pathname);
+  } else if (owner === user) {
+    if (hiddenHash) history.replaceState({ user }, "", hiddenHash);
+  } else history.replaceState({ user }, "", owner ? location.pathname : location.href);
 }

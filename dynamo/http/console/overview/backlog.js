@@ -15,22 +15,23 @@ export function backlog(health, silent) {
   const stamp = health.moving.partitions ? "moving" : topology(health);
   return h(
     "div.thirds",
-    isolated("Hints", () => h("section", hints(heard, health.verdict.stale_reads))),
+    isolated("Hints", () => h("section", hints(heard, silent, health.verdict.stale_reads))),
     card("Replicas", answer("/admin/comparison", { everyS: 60, stamp }), (data) =>
-      repair(data, heard),
+      repair(data, heard, silent),
     ),
     card("Tombstones", answer("/admin/each/tombstones", { everyS: 15, stamp }), (data) =>
-      tombstones(data, health.at_ms, silent),
+      tombstones(data, health.at_ms),
     ),
   );
 }
 
-function hints(nodes, staleReads) {
+function hints(nodes, silent, staleReads) {
   const count = (some) => sum(some, (kept) => kept.hints);
   const all = nodes.flatMap((one) => one.vitals.hints).filter((kept) => kept.hints);
   if (!all.length) {
     return [
-      h("h2", "No pending hints"),
+      h("h2", silent.length ? `Hints on ${listed(silent)} are unknown` : "No pending hints"),
+      silent.length > 0 && h("p", `No report from ${listed(silent)}. The other nodes hold none.`),
       h(
         "p.note",
         "While a node is down, other nodes store its writes as hints and deliver them when it returns.",
@@ -66,6 +67,7 @@ function hints(nodes, staleReads) {
       "A hint is a write that is stored for an unreachable node until it returns. ",
       `Hints use ${size(sum(all, (kept) => kept.bytes))} on ${many(keepers.length, "node")}. ${oldest}`,
     ),
+    without(silent),
   ];
 }
 
@@ -100,20 +102,22 @@ function comparisonTitle(equal, incomplete, different) {
   return `Only ${number(equal)} of ${many(equal + incomplete, "ring partition")} could be fully compared`;
 }
 
-function repair({ equal, incomplete, different, at_ms }, nodes) {
+function repair({ equal, incomplete, different, at_ms }, nodes, silent) {
+  const repaired = number(sum(nodes, (one) => one.vitals.keys_repaired));
   return [
     h("h2", comparisonTitle(equal, incomplete, different)),
     facts([
       ["Ring partitions in sync", number(equal)],
       ["Not fully compared", number(incomplete)],
       ["Out of sync", number(different)],
-      ["Keys repaired since startup", number(sum(nodes, (one) => one.vitals.keys_repaired))],
+      ["Keys repaired since startup", silent.length ? `at least ${repaired}` : repaired],
     ]),
     h("p.note", `Compared at ${clock(at_ms)} UTC.`),
   ];
 }
 
-function tombstones(each, nowMs, silent) {
+function tombstones(each, nowMs) {
+  const silent = Object.keys(each).filter((node) => !each[node]);
   const reports = Object.values(each).filter(Boolean);
   const owned = sum(reports, (report) => report.owned);
   const held = sum(reports, (report) => report.held);
@@ -128,20 +132,20 @@ function tombstones(each, nowMs, silent) {
   const oldestMs = Math.min(...reports.map((report) => report.oldest_ms ?? Infinity));
   if (oldestMs < Infinity) rows.push(["Oldest", duration(nowMs - oldestMs)]);
   const expiredKeys = reports.map((report) => report.expired).filter((one) => one.keys);
-  const others = expiredKeys.length ? "Expired keys" : "No tombstones";
-  const uncounted = held ? "Some tombstones" : others;
+  const found =
+    (owned && many(owned, "tombstone")) ||
+    (held && "Some tombstones") ||
+    (expiredKeys.length && "Expired keys") ||
+    (!silent.length && "No tombstones");
   return [
-    h("h2", owned ? many(owned, "tombstone") : uncounted, " awaiting collection"),
+    h("h2", found ? `${found} awaiting collection` : `Tombstones on ${listed(silent)} are unknown`),
     owned > 0 && facts(rows),
     expired(expiredKeys),
     h(
       "p.note",
       "A delete leaves a tombstone, which is kept until every node confirms that it has no older value.",
     ),
-    without(
-      Object.keys(each).filter((node) => !each[node]),
-      silent,
-    ),
+    without(silent),
   ];
 }
 

@@ -42,13 +42,13 @@ function choose(step) {
   redraw();
 }
 
-export function charts(health, silent) {
+export function charts(health) {
   const entry = answer("/admin/history", { everyS: 15, stamp: topology(health) });
   const cards = CHARTS.map((kind) => card(kind.title, entry, (history) => chart(kind, history)));
   return [
     h("div.thirds", cards),
     entry.data &&
-      isolated("Events", () => [eventList(entry.data.events), without(entry.data.silent, silent)]),
+      isolated("Events", () => [eventList(entry.data.events), without(entry.data.silent)]),
   ];
 }
 

@@ -3,7 +3,7 @@
 import { answer } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
 import { moment, number } from "../lib/format.js";
-import { card, columns, heading, keyLink, prose } from "../lib/widgets.js";
+import { card, columns, heading, keyLink, prose, without } from "../lib/widgets.js";
 
 const TITLE = "Hidden writes";
 
@@ -19,6 +19,7 @@ export function hiddenWritesCard(health) {
     report.withheld_writes > 0 &&
       h("p", `${number(report.withheld_writes)} in buckets that you are not permitted to list.`),
     h("p.note", prose(report.to_do)),
+    without(report.silent),
   ]);
 }
 

@@ -1,7 +1,7 @@
 // The node table, with unhealthy nodes first. Nodes that share a machine are grouped under its row.
 
 import { h, redraw } from "../lib/dom.js";
-import { clock, duration, latency, many, number, rate, size, sum } from "../lib/format.js";
+import { clock, duration, latency, listed, many, number, rate, size, sum } from "../lib/format.js";
 import { byMachine } from "../lib/machines.js";
 import { columns, heading, meter, nodeState, prose, sign } from "../lib/widgets.js";
 
@@ -66,6 +66,7 @@ export function nodeTable(health) {
     evicted > 0 &&
       h(
         "p.note",
+        nodes.some((one) => !one.vitals) && "At least ",
         `${many(evicted, "key was", "keys were")} evicted to free space since the nodes started.`,
       ),
     health.can_upgrade &&
@@ -112,6 +113,8 @@ function machineRows({ machine, nodes }, health) {
   const isFew = health.nodes.length <= ROWS_MAX;
   const isOpen = toggled.has(id) !== isFew;
   const up = nodes.filter((one) => !health.verdict.away.includes(one.node)).length;
+  const silent = nodes.filter((one) => !one.vitals).map((one) => one.node);
+  const isPartial = silent.length > 0 && silent.length < nodes.length;
   const state =
     up === nodes.length
       ? sign("ok", `${many(up, "node")} up`)
@@ -126,7 +129,7 @@ function machineRows({ machine, nodes }, health) {
       { key: id },
       opener(id, machine, isOpen),
       h("td.minor"),
-      h("td", state),
+      h("td", state, isPartial && h("div.muted", `figures exclude ${listed(silent)}`)),
       figures(nodes, health),
     ),
     ...nodes.filter(isShown).flatMap((one) => nodeRows(one, health)),
@@ -161,7 +164,7 @@ function details({ http, zone, machine, version, vitals }) {
     Machine: machine,
     Version: version,
     Uptime: vitals && duration(1000 * vitals.uptime_s),
-    Keys: vitals?.keys != null && number(vitals.keys),
+    Keys: vitals && (vitals.keys == null ? "still being counted" : number(vitals.keys)),
     "Evicted keys": vitals && number(vitals.evicted_keys),
     Data: vitals && size(vitals.held_bytes),
     "Free space": vitals && size(vitals.room_bytes),

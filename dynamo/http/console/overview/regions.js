@@ -3,7 +3,7 @@
 import { answer } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
 import { duration, listed, many, number, size } from "../lib/format.js";
-import { card, facts, prose, sign } from "../lib/widgets.js";
+import { card, facts, prose, sign, without } from "../lib/widgets.js";
 
 export function regionsCard(health) {
   // A restored cluster has no region name, but rejects requests for previously replicated buckets.
@@ -13,7 +13,7 @@ export function regionsCard(health) {
   return isRegion && card("Regions", answer("/admin/regions", { everyS: 5 }), regions);
 }
 
-function regions({ name, regions, shares, fenced }) {
+function regions({ name, regions, shares, fenced, silent }) {
   const others = regions.filter((one) => one.state !== "removed");
   const refusals = fenced.map((reason) => h("p", sign("bad", prose(reason))));
   if (!name) return [h("h2", "This cluster is no longer a region"), refusals];
@@ -31,6 +31,7 @@ function regions({ name, regions, shares, fenced }) {
       "p.note",
       `If ${name} fails permanently, writes that have not been replicated yet will be lost.`,
     ),
+    without(silent),
   ];
 }
 

@@ -17,7 +17,6 @@ export function overviewView(page) {
   const { health } = page;
   const stamp = topology(health);
   const moving = health.moving.partitions > 0 && answer("/admin/moves", { everyS: 4, stamp });
-  // The health status already lists the nodes that sent no report, so the cards omit them.
   const silent = health.nodes.filter((one) => !one.vitals).map((one) => one.node);
   return [
     isolated("Health status", () => verdictCard(page)),
@@ -25,8 +24,13 @@ export function overviewView(page) {
     moving && card("Rebalancing", moving, moveCard),
     isolated("Nodes", () => nodeTable(health)),
     regionsCard(health),
-    charts(health, silent),
+    charts(health),
     backlog(health, silent),
+    h(
+      "p.note",
+      "Concurrent writes to a key are kept as siblings, which this page does not count. ",
+      h("a", { href: "#keys/conflicts" }, "Find keys with conflicts"),
+    ),
   ];
 }
 

@@ -37,7 +37,9 @@ export function moveCard({
     h(
       "p.note",
       bytes_left > 0 &&
-        `About ${size(bytes_left)}${left_s ? ` and ${duration(1000 * left_s)}` : ""} remaining. `,
+        (left_s == null
+          ? `About ${size(bytes_left)} remaining; the time left is unknown. `
+          : `About ${size(bytes_left)} and ${duration(1000 * left_s)} remaining. `),
       "Each partition stays on its old replicas until its transfer is complete.",
     ),
     waits.map(({ node, partitions, reason }) =>

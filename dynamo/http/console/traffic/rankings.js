@@ -1,8 +1,8 @@
 // The ten-minute rankings of the Traffic view, which `dynamo top` also shows.
 
 import { h } from "../lib/dom.js";
-import { clock, duration, latency, number, rate, size } from "../lib/format.js";
-import { card, columns, heading, keyLink, sign } from "../lib/widgets.js";
+import { clock, duration, latency, listed, number, rate, size } from "../lib/format.js";
+import { card, columns, heading, keyLink, sign, without } from "../lib/widgets.js";
 
 const PROXY_NOTE =
   "An address may be a proxy that serves many clients. To tell them apart, give each " +
@@ -31,7 +31,7 @@ const busiest = (field, subject, nameOf) => ({
     `~${rate(estimate.peak_s)}`,
     `~${number(estimate.requests)}`,
   ],
-  ifEmpty: "None has enough requests for an estimate.",
+  ifEmpty: "None has enough requests for an estimate",
 });
 
 const RANKINGS = [
@@ -47,7 +47,7 @@ const RANKINGS = [
       number(row.count),
       clientName(row.client),
     ],
-    ifEmpty: "No listings or queries were counted.",
+    ifEmpty: "No listings or queries were counted",
   },
   {
     field: "failures",
@@ -59,7 +59,7 @@ const RANKINGS = [
       clock(row.at_ms),
       clientName(row.client),
     ],
-    ifEmpty: "No request failed.",
+    ifEmpty: "No request failed",
   },
   {
     field: "workloads",
@@ -72,23 +72,27 @@ const RANKINGS = [
       row.delayed ? latency((1000 * row.waited_s) / row.delayed) : "–",
       number(row.rejected),
     ],
-    ifEmpty: "No workload was delayed or rejected.",
+    ifEmpty: "No workload was delayed or rejected",
   },
   {
     field: "large_values",
     title: "Largest values",
     headers: ["Key", "Size", "Seen", "Written by"],
     cells: (row) => [keyLink(row), size(row.size_bytes), clock(row.at_ms), clientName(row.client)],
-    ifEmpty: "No value of 16 KiB or more was read or written.",
+    ifEmpty: "No value of 16 KiB or more was read or written",
   },
   {
     field: "siblings",
     title: "Most siblings",
     headers: ["Key", "Siblings", "Seen"],
     cells: (row) => [keyLink(row), number(row.siblings), clock(row.at_ms)],
-    ifEmpty: "No requested key had 5 or more siblings.",
+    ifEmpty: "No requested key had 5 or more siblings",
   },
 ];
+
+/** Limit a statement that nothing was found to the nodes that reported. */
+export const amongReporting = (none, silent) =>
+  silent.length ? `${none} on the nodes that responded; unknown for ${listed(silent)}` : none;
 
 export function rankingCards(entry) {
   if (!entry.data) return [];
@@ -112,7 +116,8 @@ function table({ field, title, isEstimate, headers, cells, ifEmpty }, traffic) {
           columns(headers.slice(0, 1), headers.slice(1)),
           h("tbody", rows.map(cells).map(line)),
         )
-      : h("p.note", ifEmpty),
+      : h("p.note", amongReporting(ifEmpty, traffic.silent), "."),
+    rows.length > 0 && without(traffic.silent),
     rows.some((row) => row.kind === "address") && h("p.note", PROXY_NOTE),
   ];
 }

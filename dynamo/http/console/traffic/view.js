@@ -5,7 +5,7 @@ import { h, redraw } from "../lib/dom.js";
 import { clock, latency, number, rate } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
 import { card, columns, heading, keyLink, meter, sign, without } from "../lib/widgets.js";
-import { rankingCards } from "./rankings.js";
+import { amongReporting, rankingCards } from "./rankings.js";
 import { receipt } from "./receipt.js";
 
 /** A snapshot of the list, taken when a trace is expanded so that it does not move while read. */
@@ -23,11 +23,10 @@ export function trafficView({ health }) {
       card("Slow and failed requests", entry, requests),
       rankingCards(entry),
     ),
-    entry.data && without(entry.data.silent),
   ];
 }
 
-function hotKeys({ hot, requests_s }) {
+function hotKeys({ hot, requests_s, silent }) {
   const total = (key) => key.gets_s + key.puts_s;
   const row = (key) =>
     h(
@@ -42,15 +41,16 @@ function hotKeys({ hot, requests_s }) {
     heading(
       hot.length
         ? [h("bdi", label(hot[0])), ` receives about ${share(hot[0])}% of all requests`]
-        : "No hot keys",
+        : amongReporting("No hot keys", silent),
     ),
     hot.length > 0 &&
       h("table.hot", columns(["Key"], ["Reads", "Writes"]), h("tbody", hot.map(row))),
     h("p.note", "Estimated from a sample of the requests in the last minute."),
+    hot.length > 0 && without(silent),
   ];
 }
 
-function requests({ notable, failures }) {
+function requests({ notable, failures, silent }) {
   const shown = held ?? notable;
   const ontoggle = () => {
     held = document.querySelector(".request[open]") ? shown : null;
@@ -69,17 +69,19 @@ function requests({ notable, failures }) {
       ),
       receipt(request),
     );
+  const none = failures?.length ? "No request traces" : "No slow or failed requests";
   return [
     shown.length
       ? heading(
           "Slow and failed requests",
           held ? "Updates are paused while a trace is open" : "Select a request to see its trace",
         )
-      : heading(failures?.length ? "No request traces" : "No slow or failed requests"),
+      : heading(amongReporting(none, silent)),
     shown.map(item),
     h(
       "p.note",
       "The most recent requests that failed or took at least 50 ms are kept for an hour.",
     ),
+    shown.length > 0 && without(silent),
   ];
 }
