@@ -116,7 +116,7 @@ class BucketClient(CacheAside[T]):
         `timeout_s` applies to each page. Sessions, request IDs and receipts are not supported.
 
         Args:
-            prefix: Select the keys that start with this prefix, instead of `start` and `end`.
+            prefix: Select the keys that start with this prefix. `start` and `end` can narrow it.
             start: The lowest key, inclusive, in either direction.
             end: The highest key, inclusive, in either direction.
             index: An index field, such as `user_bin`. `prefix`, `start` and `end` then apply to its

@@ -205,7 +205,7 @@ async def test_readme_commands_without_the_tutorial(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(600)
-async def test_readme_inline_commands_run_after_the_first_example(tmp_path: Path) -> None:
+async def test_quick_start_and_inline_commands_run_on_the_demo(tmp_path: Path) -> None:
     text = README.read_text()
     mechanisms = re.findall(r"^\| [\w ]+ \| `(dynamo .*?)`", text, re.M)
     assert len(mechanisms) == 6
@@ -213,7 +213,10 @@ async def test_readme_inline_commands_run_after_the_first_example(tmp_path: Path
     read = Trial(conflict.commands.splitlines()[-1], merge.shown)
     inline = [Trial(command, "...") for command in mechanisms]
     missing = read._replace(shown='{"values":[]...}')
-    await _check_on_one_cluster([missing, conflict, merge, read, *inline], tmp_path)
+    # The README leads into the quick start while the demo occupies the ports of `dynamo up`.
+    assert "`dynamo demo`" in QUICK_START.read_text()
+    quick_start = _trials(QUICK_START)
+    await _check_on_one_cluster([missing, conflict, merge, read, *quick_start, *inline], tmp_path)
 
 
 @pytest.mark.timeout(600)
@@ -257,7 +260,12 @@ async def _check_on_one_cluster(trials: list[Trial], tmp_path: Path) -> None:
         if _types_verbs(trials):
             starting = dynamo("demo", "--base-port", base_port, through=("env", "-C", tmp_path))
             await (await stack.enter_async_context(starting)).says("Ctrl-C", within_s=240)
-            trials = [trial._replace(commands=f"exec 2>&1\n{trial.commands}") for trial in trials]
+            trials = [
+                trial._replace(commands=f"exec 2>&1\n{trial.commands}")
+                if trial.language == "sh"
+                else trial
+                for trial in trials
+            ]
         else:
             cluster = ForkedCluster(tmp_path / "dynamo-data", nodes=5, base_port=base_port)
             await stack.enter_async_context(cluster)
