@@ -22,7 +22,9 @@ def for_n3(state, count=5):
 
 
 def test_nothing_is_claimed_without_pending_hints():
-    assert judge_stale_reads({"n1": [], "n2": for_n3("unconfirmed", 0), "n3": None}, HEALTHY) is None
+    assert (
+        judge_stale_reads({"n1": [], "n2": for_n3("unconfirmed", 0), "n3": None}, HEALTHY) is None
+    )
 
 
 def test_active_early_delivery_protects_reads():
@@ -33,7 +35,9 @@ def test_active_early_delivery_protects_reads():
 
 @pytest.mark.parametrize("state", sorted({*EarlyDelivery} - {EarlyDelivery.ACTIVE}))
 def test_one_obstacle_makes_stale_reads_possible(state):
-    judged = judge_stale_reads({"n1": for_n3("active"), "n2": for_n3(state.value), "n4": None}, HEALTHY)
+    judged = judge_stale_reads(
+        {"n1": for_n3("active"), "n2": for_n3(state.value), "n4": None}, HEALTHY
+    )
     reason, remedy = OBSTACLES[state]
     assert judged.possible is True
     assert reason in judged.sentence
