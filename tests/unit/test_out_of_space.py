@@ -10,7 +10,7 @@ from dynamo.client.answers import HttpAnswer, error_of_5xx_answer
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.requests import ClientRequest
-from dynamo.errors import out_of_space
+from dynamo.errors import in_plain_words, out_of_space
 from dynamo.http import failures as http
 from dynamo.resp import failures as resp
 from dynamo.rpc.failures import to_error, to_failed
@@ -35,7 +35,7 @@ def test_error_reaches_http_client_with_all_fields(definite):
     )
     assert (reply.status, "retry-after" in headers) == (507, False)
     assert type(error) is OutOfSpace
-    assert vars(error) == vars(refusal(definite))
+    assert vars(error) == vars(in_plain_words(refusal(definite), "no free space on n2"))
     assert REASON in str(pickle.loads(pickle.dumps(error)))
 
 
