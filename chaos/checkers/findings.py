@@ -19,6 +19,15 @@ EXTRA_FAILURES_MAX = 2
 """How many more requests than predicted may fail, for each mode, side of a split and action."""
 
 
+class Unknown(msgspec.Struct, frozen=True, tag="unknown", tag_field="kind"):
+    """Takes the place of a result that the lab failed to observe. `reason` follows "because"."""
+
+    reason: str
+
+    def __str__(self) -> str:
+        return "not known"
+
+
 class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     """A measured number, with its prediction if there is one.
 
@@ -35,10 +44,18 @@ class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     group: str = ""
 
     @property
-    def is_as_predicted(self) -> bool:
+    def verdict(self) -> Verdict:
+        """Whether it matches its prediction: INVALID if it was not measured."""
         if self.tolerance is None or self.predicted is None:
-            return True
-        return self.measured is not None and abs(self.measured - self.predicted) <= self.tolerance
+            return Verdict.PASS
+        if self.measured is None:
+            return Verdict.INVALID
+        is_close = abs(self.measured - self.predicted) <= self.tolerance
+        return Verdict.PASS if is_close else Verdict.FAIL
+
+    @property
+    def is_as_predicted(self) -> bool:
+        return self.verdict is Verdict.PASS
 
 
 class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
@@ -95,6 +112,10 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
             return True
         missing = max(self.tolerance, 100 * EXTRA_FAILURES_MAX / self.requests)
         return -missing <= self.measured - self.predicted <= self.tolerance
+
+    @property
+    def verdict(self) -> Verdict:
+        return Verdict.PASS if self.is_as_predicted else Verdict.FAIL
 
 
 class StalenessPoint(msgspec.Struct, frozen=True, kw_only=True):
@@ -163,12 +184,12 @@ Interval = tuple[float, float]
 """The bounds of a confidence interval, in percent."""
 
 
-class RecoveryTime(msgspec.Struct, frozen=True):
+class RecoveryTime(msgspec.Struct, frozen=True, tag="measured", tag_field="kind"):
     """The slowest recovery of some buckets.
 
     Attributes:
         seconds: from the end of the fault until the replicas had converged. If they were not seen
-            to converge, this is how long they were observed, and so only a lower bound.
+            to converge, this is when one was last seen to be behind, and so a lower bound.
         is_upper_bound: the lab read the replicas too slowly to time their convergence precisely.
     """
 
@@ -191,13 +212,17 @@ class RecoveryTime(msgspec.Struct, frozen=True):
         return f"{prefixes[self.outcome]}{self.seconds:.1f} s"
 
 
-def slowest_recovery(times: Iterable[RecoveryTime | None]) -> RecoveryTime | None:
-    """The longest of several times. A failure to converge is longer than any other."""
-    return max(
-        filter(None, times),
-        key=lambda time: (time.outcome is RecoveryOutcome.NOT_CONVERGED, time.seconds),
-        default=None,
-    )
+def slowest_recovery(
+    times: Iterable[RecoveryTime | Unknown | None],
+) -> RecoveryTime | Unknown | None:
+    """The longest of several times: a failure to converge, or else any time that is not known."""
+
+    def slowness(time: RecoveryTime | Unknown) -> tuple[int, float]:
+        if isinstance(time, Unknown):
+            return 1, 0.0
+        return (2 if time.outcome is RecoveryOutcome.NOT_CONVERGED else 0), time.seconds
+
+    return max(filter(None, times), key=slowness, default=None)
 
 
 class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
@@ -207,9 +232,8 @@ class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
         fault: the fault's name; "none" for the trial without a fault.
         unavailable: the percentage of failed requests; None if the mode was only run with set
             additions, which measure lost writes.
-        stale: the percentage of reads that missed an acknowledged write; None when `unavailable`
-            is.
-        lost: the percentage of acknowledged writes that were lost.
+        stale: the percentage of reads that missed an acknowledged write; None if none succeeded.
+        lost: the percentage of acknowledged writes that were lost; None if none was acknowledged.
         requests: the sample size of `unavailable`; these requests went to `keys` different keys.
         additions: the sample size of `lost`: the number of acknowledged set additions or
             increments.
@@ -223,7 +247,7 @@ class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
     fault: str
     unavailable: float | None
     stale: float | None
-    lost: float
+    lost: float | None
     requests: int = 0
     keys: int = 0
     additions: int = 0
@@ -232,7 +256,7 @@ class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
     lost_interval: Interval | None = None
     conflicts: float | None = None
     siblings_max: int | None = None
-    convergence: RecoveryTime | None = None
+    convergence: RecoveryTime | Unknown | None = None
 
 
 class JobCounts(msgspec.Struct, frozen=True, kw_only=True):
@@ -263,7 +287,7 @@ class FaultCost(msgspec.Struct, frozen=True, kw_only=True):
         lost: how many of the acknowledged `writes` are missing at the end.
         stale: how many of the successful `reads` missed an acknowledged write.
         locks_shared: how many of the acquired `locks` were granted to several clients.
-        set_ms: the median latency of a write before the fault.
+        set_ms: the median latency of a write before the fault; None if none succeeded.
         jobs: None if the store has no lists.
         setup: a description of how the store is deployed and configured.
     """
@@ -278,7 +302,7 @@ class FaultCost(msgspec.Struct, frozen=True, kw_only=True):
     reads: int
     locks_shared: int
     locks: int
-    set_ms: float
+    set_ms: float | None
     jobs: JobCounts | None = None
     setup: str = ""
 
@@ -323,7 +347,7 @@ class ClientImpact(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
         conflicts: the successful reads that returned siblings, from the start of the fault.
         siblings_max: the most values that a key of this mode had at once, on any side; None if no
             key was observed.
-        convergence: how long this mode's replicas took to converge; None if that was not observed.
+        convergence: how long this mode's replicas took to converge; None if no recovery was due.
     """
 
     trial: str
@@ -334,7 +358,7 @@ class ClientImpact(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     transition: PeriodImpact | None = None
     conflicts: Proportion = Proportion(0, 0)
     siblings_max: int | None = None
-    convergence: RecoveryTime | None = None
+    convergence: RecoveryTime | Unknown | None = None
 
     @property
     def lost(self) -> Proportion:
@@ -359,6 +383,7 @@ class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
 class Observation(msgspec.Struct, frozen=True):
     """Named values, and the sentence template that `report/sentences.py` fills with them.
 
+    A sentence that needs a value that is `Unknown` or None is replaced by one that says so.
     With `is_detail`, the terminal omits the sentence by default, because its final table covers it.
     """
 
@@ -451,16 +476,11 @@ class Anomalies(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SummaryTable(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
-    """One trial's formatted results, and a sentence with the measured lengths of its `periods`.
-
-    Reports show `displayed_rows`, after the experiment's `prepare_for_display` has adjusted them.
-    The labels and number of `rows` stay the same when an experiment relabels a mode or gains one.
-    """
+    """One trial's formatted results, and a sentence with the measured lengths of its `periods`."""
 
     trial: str
     periods: str
     rows: tuple[tuple[str, ...], ...]
-    displayed_rows: tuple[tuple[str, ...], ...]
 
 
 class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -479,7 +499,8 @@ class RunJudgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
     """The content of a run's report: its verdict, its findings, and the `Experiment`'s texts.
 
     `headline_rules` names the rules that the terminal lists even if they held. With `is_brief`,
-    it shows only the `summary` of a run that passed.
+    it shows only the `summary` of a run that passed. The `caveat` follows the verdict, and says
+    what the lab could not measure, why, and what to do.
     """
 
     experiment: str
@@ -499,3 +520,4 @@ class RunJudgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
     headline_rules: tuple[str, ...] = ()
     summary: RunSummary = RunSummary()
     is_brief: bool = False
+    caveat: str = ""

@@ -147,12 +147,12 @@ class Rule(NamedTuple):
 
 
 def outcomes_deciding_verdict(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
-    """The outcomes that make a run FAIL or INVALID, safety rules first. Empty if it passes.
+    """The outcomes that make a run FAIL (safety rules first) or INVALID. Empty if it passes.
 
     A busy machine or a malfunctioning lab invalidates predictions and latencies. In a trial with an
     INVALID outcome, therefore, only a safety rule can FAIL.
     """
-    outcomes = sorted(rules, key=lambda outcome: not outcome.is_safety)
+    outcomes = list(rules)
     invalid = [outcome for outcome in outcomes if outcome.verdict is Verdict.INVALID]
     spoiled = {outcome.trial for outcome in invalid}
     fails = [
@@ -163,7 +163,7 @@ def outcomes_deciding_verdict(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]
             outcome.is_safety or not (spoiled if outcome.trial == "" else outcome.trial in spoiled)
         )
     ]
-    return fails or invalid
+    return sorted(fails, key=lambda outcome: not outcome.is_safety) or invalid
 
 
 def verdict_of_run(rules: Iterable[RuleOutcome]) -> Verdict:

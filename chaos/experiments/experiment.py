@@ -6,12 +6,12 @@ cluster.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Finding, Findings, RunJudgement, collect_findings
+from chaos.checkers.findings import Finding, Findings, RunSummary, collect_findings
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.rules.standard import check_standard_rules
@@ -59,11 +59,8 @@ class Experiment(ABC):
             lists them even if they held.
         is_brief: the conclusion and table explain themselves, so the terminal shows only those
             if the run passed.
-        mode_labels: labels for the displayed rows of the results table, by the name of the mode.
-        added_modes: the names of modes that were added after the experiment's first release. They
-            appear only in the displayed rows (`SummaryTable`).
-        displayed_title: replaces the ID and `title` in reports, but not in `summary.json`.
-        footnote: follows the notes below the results table, but not in `summary.json`.
+        displayed_title: replaces the ID and `title` in a run's results.
+        footnote: follows the notes below the results table.
     """
 
     id: ClassVar[str]
@@ -79,8 +76,6 @@ class Experiment(ABC):
     expect: ClassVar[Sequence[Expectation]] = ()
     has_headline_rules: ClassVar[bool] = False
     is_brief: ClassVar[bool] = False
-    mode_labels: ClassVar[Mapping[str, str]] = {}
-    added_modes: ClassVar[frozenset[str]] = frozenset()
     displayed_title: ClassVar[str] = ""
     footnote: ClassVar[str] = ""
 
@@ -121,12 +116,8 @@ class Experiment(ABC):
         """Derive this experiment's own findings from a recording, by the functions in `expect`."""
         return collect_findings(expectation(recording.trials) for expectation in self.expect)
 
-    def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
-        """The judgement as people see it. Programs read the original, whose values never change."""
-        if self.displayed_title:
-            suffix = " (simulated)" if recording.run.simulated else ""
-            judgement = replace(judgement, title=self.displayed_title + suffix)
-        if self.footnote:
-            notes = (*judgement.summary.notes, self.footnote)
-            judgement = replace(judgement, summary=replace(judgement.summary, notes=notes))
-        return judgement
+    def adjust_summary(self, summary: RunSummary, recording: Recording) -> RunSummary:
+        """Adapt the standard results table and its notes to this experiment."""
+        if not self.footnote:
+            return summary
+        return replace(summary, notes=(*summary.notes, self.footnote))

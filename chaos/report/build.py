@@ -24,21 +24,18 @@ def build_report(
     judgement: RunJudgement,
     directory: Path,
     notes: Mapping[str, Anomalies] | None = None,
-    *,
-    displayed: RunJudgement | None = None,
 ) -> Path:
     """Write the report into a run's directory, and return the page's path.
 
-    `notes` contains each trial's stale reads and lost writes, by trial name. The page shows
-    `displayed` instead of `judgement`, if it is given.
+    `notes` contains each trial's stale reads and lost writes, by trial name.
 
     Raises:
         RecordingError: the directory cannot be written to.
     """
     if not can_draw_charts():
-        page = render_page(recording, displayed or judgement, None)
+        page = render_page(recording, judgement, None)
     else:
-        page = _render_with_charts(recording, displayed or judgement, directory, notes or {})
+        page = _render_with_charts(recording, judgement, directory, notes or {})
     export_judgement(judgement, directory)
     write_file(directory / PAGE, page.encode())
     return directory / PAGE

@@ -140,7 +140,7 @@ def describe_cap_map(dots: Sequence[CapMapPoint], columns: Sequence[CostColumn] 
                 f" (fault: {worst.fault})."
             )
     with_siblings = [dot for dot in dots if not keeps_newest_write(dot) and not is_consistent(dot)]
-    if (with_siblings or not dots) and not any(dot.lost for dot in with_siblings):
+    if {dot.lost for dot in with_siblings} - {None} == {0}:
         subject = "additions" if columns is COLUMNS else "writes"
         text.append(f"No {subject} were lost with siblings.")
     return " ".join(text)

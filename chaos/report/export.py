@@ -10,7 +10,7 @@ from chaos.checkers.findings import RunJudgement
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.report.sentences import describe_comparison, describe_findings, describe_outcome
 from chaos.report.tables import format_table
-from chaos.report.words import explain_verdict, label_of, make_printable, unit_of
+from chaos.report.words import label_of, make_headline, make_printable, unit_of
 
 
 def encode_summary(judgement: RunJudgement) -> bytes:
@@ -65,13 +65,14 @@ def encode_junit(judgement: RunJudgement) -> bytes:
 
 def _cases(judgement: RunJudgement) -> Iterator[RuleOutcome]:
     found = judgement.findings
-    text = f"{explain_verdict(judgement.verdict, found.rules)} {describe_findings(found)}"
+    text = f"{make_headline(judgement)} {describe_findings(found)}"
     yield RuleOutcome(rule="verdict", verdict=judgement.verdict, remark=text)
     yield from (*found.rules, *found.skipped_rules)
     for comparison in found.checked_predictions:
         name, text = describe_comparison(comparison)
-        verdict = Verdict.PASS if comparison.is_as_predicted else Verdict.FAIL
-        yield RuleOutcome(rule=name, trial=comparison.trial, verdict=verdict, remark=text)
+        yield RuleOutcome(
+            rule=name, trial=comparison.trial, verdict=comparison.verdict, remark=text
+        )
 
 
 def _is_skipped(case: RuleOutcome, judgement: RunJudgement) -> bool:

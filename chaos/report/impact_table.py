@@ -37,7 +37,7 @@ def render_impact(summary: RunSummary) -> Iterator[RenderableType]:
         else:
             yield Text(table.periods, style="dim")
     footer += summary.notes
-    rows = (row for table in summary.tables for row in table.displayed_rows)
+    rows = (row for table in summary.tables for row in table.rows)
     if any(is_nonzero_count(cell) for row in rows for cell in row):
         footer.append(f"{_MARK} means nonzero.")
     yield Text(" ".join(footer), style="dim")
@@ -50,7 +50,7 @@ class _ImpactTable:
     results: SummaryTable
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        rows = self.results.displayed_rows
+        rows = self.results.rows
         modes = [Text(name) for name in ("mode", *(row[0] for row in rows))]
         sides = _pad([Text(name) for name in ("side", *(row[1] for row in rows))])
         titles, lines = _render_figures([row[2:] for row in rows])

@@ -25,11 +25,11 @@ from chaos.report.times import requests_under_load
 from chaos.report.words import (
     SIGNS,
     SIMULATED_RUN_NOTE,
-    explain_verdict,
     format_number,
     format_prediction_error,
     is_nonzero_count,
     label_of,
+    make_headline,
     make_printable,
     unit_of,
 )
@@ -88,7 +88,7 @@ def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery 
             results=results,
             open_results=_count_open_tables(results),
             notes=() if found.cap_whole_fault else judgement.summary.notes,
-            meaning=explain_verdict(judgement.verdict, found.rules),
+            meaning=make_headline(judgement),
             counterexamples=find_counterexamples(recording, judgement),
             rules=summarize_rules(found.rules),
             figures=[
@@ -131,7 +131,7 @@ def _result_tables(judgement: RunJudgement) -> list[TextTable]:
     """The tables that the terminal ends with. A CAP map replaces those of its many trials."""
     summary = judgement.summary
     return make_cap_tables(judgement.findings.cap_whole_fault) or [
-        TextTable(f"Trial {table.trial}", table.periods, summary.columns, table.displayed_rows)
+        TextTable(f"Trial {table.trial}", table.periods, summary.columns, table.rows)
         for table in summary.tables
     ]
 
@@ -201,7 +201,7 @@ def _facts_of(trial: Trial) -> dict[str, str]:
     }
     if others := len(trial.operations) - len(requests_under_load(trial)):
         facts["requests"] += (
-            f", including {others:,} setup and verification requests that are not charted"
+            f", including {others:,} that are not charted, such as those of the setup"
         )
     if head.cut:
         facts["cut links"] = PAST[CutKind(head.cut)]

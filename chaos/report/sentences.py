@@ -1,5 +1,6 @@
 """Makes the sentences of a report from the fields of outcomes and findings."""
 
+import re
 from collections.abc import Mapping, Sequence
 from string import Formatter
 from typing import Final
@@ -11,6 +12,7 @@ from chaos.checkers.findings import (
     Measurement,
     Proportion,
     StalenessCurve,
+    Unknown,
 )
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.support.messages import join_words
@@ -83,6 +85,8 @@ def describe_findings(found: Findings) -> str:
     * `{stale}`, if the value is a `Proportion`: `5/8`.
     * `{lost_percent:with}`, if the value is a mapping: `3% with KEY and 5% with OTHER`.
     * `{availability}`, `{cap}`, `{costs}`, `{staleness}`: a summary of that field of the findings.
+
+    A sentence with a value that was not observed is replaced by one that says so.
     """
     sums = {
         "availability": describe_availability(found.availability),
@@ -91,8 +95,9 @@ def describe_findings(found: Findings) -> str:
         "staleness": _describe_staleness(found.staleness),
     }
     return " ".join(
-        _fill(observation.template, {**sums, **observation.values})
+        _fill(sentence, {**sums, **observation.values})
         for observation in found.observations
+        for sentence in re.split(r"(?<=\.) ", observation.template)
     )
 
 
@@ -100,6 +105,10 @@ def _fill(template: str, values: Mapping[str, object]) -> str:
     text = ""
     for literal, name, noun, _ in Formatter().parse(template):
         value, unit = (values[name], split_unit(name)[1]) if name else ("", "")
+        if value is None or value == Proportion(0, 0):
+            value = Unknown("the run produced no data for it")
+        if isinstance(value, Unknown):
+            return f"Not known: {split_unit(name or '')[0]}, because {value.reason}."
         if isinstance(value, Mapping):  # a number for each condition, such as a mode
             items = [
                 " ".join(filter(None, [_format_value(n, unit), noun, label]))
@@ -108,8 +117,6 @@ def _fill(template: str, values: Mapping[str, object]) -> str:
             value = join_words(items) or "none"
         elif isinstance(value, Proportion):
             value = format_count(value)
-        elif value is None:
-            value = f"an unknown number of {noun}s" if noun else format_number(value)
         elif isinstance(value, int | float):
             value = pluralize(round(value), noun) if noun else format_number(value, unit)
         text += f"{literal}{value}"
@@ -117,6 +124,8 @@ def _fill(template: str, values: Mapping[str, object]) -> str:
 
 
 def _format_value(value: Proportion | float | None, unit: str) -> str:
+    if value is None or value == Proportion(0, 0):
+        return "an unknown amount"
     return format_count(value) if isinstance(value, Proportion) else format_number(value, unit)
 
 

@@ -3,7 +3,7 @@
 Every figure is a count such as 5/8, because a percentage would hide how small its sample is.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,12 +12,11 @@ from chaos.checkers.findings import (
     ClientImpact,
     Findings,
     Proportion,
-    RunJudgement,
     RunSummary,
     SummaryTable,
     sum_proportions,
 )
-from chaos.checkers.recordings.modes import LINEARIZABLE_NAME, Conflicts
+from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import CONDITION_FAILED, Trial
 from chaos.checkers.recordings.windows import fault_window, whole_fault_window
 from chaos.report.sentences import describe_findings
@@ -53,8 +52,6 @@ def summarize_run(
     trials: Sequence[Trial],
     findings: Findings,
     *,
-    mode_labels: Mapping[str, str] = {},
-    added_modes: Collection[str] = (),
     is_brief: bool = False,
 ) -> RunSummary:
     """Summarize the findings. Without a conclusion from the experiment, name the worst rows.
@@ -64,7 +61,11 @@ def summarize_run(
     headlines = tuple(found for found in findings.observations if not found.is_detail)
     conclusion = describe_findings(replace(findings, observations=headlines))
     tables = tuple(
-        _tabulate(trial, rows, mode_labels, added_modes)
+        SummaryTable(
+            make_printable(trial.name),
+            _describe_periods(trial, rows),
+            tuple(map(_format_row, rows)),
+        )
         for trial in trials
         if (rows := [row for row in findings.impact if row.trial == trial.name])
     )
@@ -73,8 +74,8 @@ def summarize_run(
         notes.append(CONFLICTS_NOTE)
     if not is_brief:
         notes += _explain_losses(trials, findings.impact)
-        if any(NOTHING in row for table in tables for row in table.displayed_rows):
-            notes.append("A dash means that there was nothing to check.")
+        if any(NOTHING in row for table in tables for row in table.rows):
+            notes.append("A dash means that nothing could be checked.")
     return RunSummary(
         conclusion=make_printable(conclusion or " ".join(_describe_worst(findings.impact))),
         columns=COLUMNS,
@@ -83,41 +84,9 @@ def summarize_run(
     )
 
 
-def replace_tables(judgement: RunJudgement, tables: Iterable[SummaryTable]) -> RunJudgement:
-    """The same judgement with other results tables."""
-    return replace(judgement, summary=replace(judgement.summary, tables=tuple(tables)))
-
-
-def relabel_modes(judgement: RunJudgement, labels: Mapping[str, str]) -> RunJudgement:
-    """The same judgement, in whose displayed rows each key of `labels` is replaced by its value."""
-    printable = {make_printable(old): make_printable(new) for old, new in labels.items()}
-    tables = []
-    for table in judgement.summary.tables:
-        rows = [(printable.get(mode, mode), *rest) for mode, *rest in table.displayed_rows]
-        tables.append(replace(table, displayed_rows=tuple(rows)))
-    return replace_tables(judgement, tables)
-
-
-def _tabulate(
-    trial: Trial,
-    rows: Sequence[ClientImpact],
-    mode_labels: Mapping[str, str],
-    added_modes: Collection[str],
-) -> SummaryTable:
-    consistent = _mode_names([trial], Conflicts.CONSISTENT)
-    labels = {mode: f"consistent ({mode})" for mode in consistent if mode == LINEARIZABLE_NAME}
-    displayed_labels = labels | dict(mode_labels)
-    return SummaryTable(
-        trial=make_printable(trial.name),
-        periods=_describe_periods(trial, rows),
-        rows=tuple(_format_row(row, labels) for row in rows if row.mode not in added_modes),
-        displayed_rows=tuple(_format_row(row, displayed_labels) for row in rows),
-    )
-
-
-def _format_row(row: ClientImpact, labels: Mapping[str, str]) -> tuple[str, ...]:
+def _format_row(row: ClientImpact) -> tuple[str, ...]:
     return (
-        make_printable(labels.get(row.mode, row.mode)),
+        make_printable(row.mode),
         make_printable(row.side),
         format_count(row.during.failed),
         format_count(row.after.failed) if row.after else NOTHING,

@@ -24,11 +24,11 @@ from chaos.report.words import (
     NOTHING,
     SIGNS,
     count_failures,
-    explain_verdict,
     format_count,
     format_number,
     format_prediction_error,
     label_of,
+    make_headline,
     make_printable,
     unit_of,
 )
@@ -59,7 +59,8 @@ def show_judgement(
     footer = None
     if judgement.is_brief and judgement.verdict is Verdict.PASS and not details:
         summary = judgement.summary
-        body = Group(Text(summary.conclusion), *render_impact(summary))
+        caveat = [Text(judgement.caveat, style="yellow")] if judgement.caveat else []
+        body = Group(*caveat, Text(summary.conclusion), *render_impact(summary))
         footer = Text(" ").join(_summary_row(judgement.findings))
     else:
         body = Group(*_body(recording, judgement, details=details))
@@ -98,7 +99,7 @@ def show_overview(
     for judgement in judgements:
         table.add_row(_verdict(judgement))
         if judgement.verdict is not Verdict.PASS:
-            reason = explain_verdict(judgement.verdict, judgement.findings.rules)
+            reason = make_headline(judgement)
             table.add_row(Text(f"  {make_printable(reason)}"))
     for name, reason in skipped.items():
         table.add_row(Text(f"- SKIPPED {name} {reason}"))
@@ -129,7 +130,7 @@ def _body(
         observation for observation in found.observations if details or not observation.is_detail
     )
     story = {
-        "": explain_verdict(judgement.verdict, found.rules),
+        "": make_headline(judgement),
         "hypothesis": judgement.hypothesis,
         "faults": judgement.faults,
         "predicted": judgement.predicted if details else "",
@@ -277,8 +278,7 @@ def _figures(figures: Sequence[Measurement], *, several: bool) -> Table:
 def _held(figure: Measurement) -> Text:
     if figure.tolerance is None:
         return Text("")
-    verdict = Verdict.PASS if figure.is_as_predicted else Verdict.FAIL
-    return Text(SIGNS[verdict], style=_COLOURS[verdict])
+    return Text(SIGNS[figure.verdict], style=_COLOURS[figure.verdict])
 
 
 def _availability(

@@ -58,7 +58,7 @@ def chart_start_s(trial: Trial) -> float:
 
 def requests_under_load(trial: Trial) -> tuple[Operation, ...]:
     """The requests of the load, without the preloading before it and the final reads after it."""
-    return tuple(operation for operation in trial.operations if operation.note not in _PREPARATIONS)
+    return tuple(op for op in trial.operations if op.was_sent and op.note not in _PREPARATIONS)
 
 
 def fault_spans(trial: Trial) -> tuple[Window, ...]:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from math import isfinite
 from typing import Final
 
-from chaos.checkers.findings import Measurement, Proportion
+from chaos.checkers.findings import Measurement, Proportion, RunJudgement
 from chaos.checkers.outcomes import RuleOutcome, Verdict, outcomes_deciding_verdict
 from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.percentage import Percentage
@@ -14,6 +14,8 @@ NOTHING = "-"
 
 _LARGE_SAMPLE: Final = 1000
 """From this size on, one case changes a percentage by at most its last printed digit."""
+
+_RULE_NAMES_MAX: Final = 2
 
 _UNITS: Final = {"percent": "%", "s": "s", "ms": "ms", "hz": "/s", "kb": "kB"}
 
@@ -33,14 +35,23 @@ def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     decisive = [
         outcome for outcome in outcomes_deciding_verdict(rules) if outcome.verdict is verdict
     ]
-    names = join_words(list(dict.fromkeys(f"“{outcome.rule}”" for outcome in decisive)))
+    quoted = list(dict.fromkeys(f"“{outcome.rule}”" for outcome in decisive))
+    names = join_words(quoted)
     if not names:
         return MEANINGS[verdict]
     if verdict is Verdict.FAIL:
         return f"Violated: {names}."
     reasons = [reason for outcome in decisive for reason in outcome.unknown]
     cause = f"Inconclusive: {reasons[0].removesuffix('.')}." if reasons else MEANINGS[verdict]
+    if len(quoted) > _RULE_NAMES_MAX:
+        return f"{cause} {len(quoted)} invariants were not verified."
     return f"{cause} Not verified: {names}."
+
+
+def make_headline(judgement: RunJudgement) -> str:
+    """The explanation of a run's verdict, followed by what the lab could not measure."""
+    explanation = explain_verdict(judgement.verdict, judgement.findings.rules)
+    return f"{explanation} {judgement.caveat}".rstrip()
 
 
 def make_printable(text: str) -> str:

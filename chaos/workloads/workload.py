@@ -79,7 +79,7 @@ class Workload(ABC):
         """Write the initial data with these clients. Raises `ClusterError` if that fails."""
 
     def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:  # noqa: B027
-        """Receive the replicas of each (bucket, key), after `prepare` and before the first step."""
+        """Receive the replicas of each (bucket, key), before `prepare`. It may then drop keys."""
 
     @abstractmethod
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
@@ -121,7 +121,8 @@ class Workload(ABC):
     ) -> dict[str, Reply]:
         """Write each key once with its client, without a context, and return the replies by key.
 
-        With `returning`, the replies have contexts for the next writes.
+        With `returning`, the replies have contexts for the next writes. A write that timed out may
+        have taken effect, so a retry reads the key first, and replaces whatever it finds.
 
         Raises:
             ClusterError: a write failed repeatedly.
@@ -130,11 +131,17 @@ class Workload(ABC):
 
         async def of(number: int, key: str) -> Reply:
             client = writers[key]
-            turns = count(number)
+            attempts = count()
 
             async def write_through_next_node() -> Reply:
+                attempt = next(attempts)
+                target = self.target(key, client.nodes[(number + attempt) % len(client.nodes)])
+                found = await client.get(target, note=PRELOAD) if attempt else None
+                if found and not found.is_ok:
+                    return found
                 return await client.put(
-                    self.target(key, client.nodes[next(turns) % len(client.nodes)]),
+                    target,
+                    based_on=found if found and found.shown else None,
                     payload=payload,
                     returning=returning,
                     indexed=self.is_indexed,

@@ -52,9 +52,7 @@ async def test_conclusion_and_table_are_visible_without_scrolling(report):
 async def test_terminal_page_and_json_show_the_same_summary(report, run_directory):
     summary = json.loads((run_directory / "summary.json").read_bytes())["summary"]
     [table] = summary["tables"]
-    rows = " ".join(cell for row in table["displayed_rows"] for cell in row)
-    # The JSON keeps the label of earlier releases, for the programs that read it.
-    rows = rows.replace("sloppy, with siblings", "sloppy (default bucket)")
+    rows = " ".join(cell for row in table["rows"] for cell in row)
     terminal = (run_directory / "terminal.txt").read_text().replace("*", "")
     for shown in (terminal, await report.locator("header").inner_text()):
         for expected in (summary["conclusion"], rows, table["periods"], *summary["notes"]):
@@ -65,3 +63,18 @@ async def test_terminal_page_and_json_show_the_same_summary(report, run_director
 async def test_every_percentage_has_its_sample_size(report):
     text = await report.locator("body").text_content()
     assert re.findall(r".*\d%(?! \(\d+/\d+\)| of \d).*", text) == []
+
+
+async def test_tables_neither_wrap_their_figures_nor_scroll_on_a_laptop(report):
+    await report.set_viewport_size({"width": 1366, "height": 768})
+    await report.get_by_text("Stale reads over the whole trial").click()
+    overflows = "tables => tables.filter(table => table.scrollWidth > table.clientWidth).length"
+    cell = report.locator(".results td:last-child").first
+    await cell.evaluate("cell => { cell.textContent = 'not in 30.4 s' }")
+    lines = """cell => {
+        const range = document.createRange();
+        range.selectNodeContents(cell);
+        return range.getClientRects().length;
+    }"""
+    assert await cell.evaluate(lines) == 1
+    assert await report.locator(".wide").evaluate_all(overflows) == 0

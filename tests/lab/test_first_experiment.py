@@ -1,6 +1,8 @@
 """The `cap` experiment shows the trade-off in one screen, and notices a store that evades it."""
 
+import asyncio
 import json
+import re
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -10,12 +12,15 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.checkers.findings import RunJudgement
-from chaos.checkers.recordings.modes import SLOPPY_LWW
 from chaos.checkers.recordings.recording import Outcome, load_recording
 from chaos.cli import main
 from chaos.experiments.catalogue.cap import MINORITY_FAILS, CapTradeOff
 from chaos.experiments.measurements.impact import measure_impact
+from chaos.experiments.trial.context import TrialContext
+from chaos.experiments.trial.recovery import RecoveryObserver
+from dynamo.client.buckets import BucketClient
 from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.errors import DeadlineExceeded
 from tests.planted.bugs import counts_stand_ins_in_strict_mode
 from tests.unit.chaos.report.terminal_output import printed
 
@@ -47,22 +52,18 @@ def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
     assert len(lines) + NOTICE_LINES <= SCREEN_LINES, "\n".join(lines)
     screen = " ".join(" ".join(lines).replace("│", "").replace("*", "").split())
     [table] = judgement.summary.tables
-    assert len(table.displayed_rows) == 8
-    assert not any("2/2" in row[0] for row in table.displayed_rows)
-    assert {row.mode for row in judgement.findings.impact if row.lost.affected} == {SLOPPY_LWW.name}
+    assert len(table.rows) == 8
+    assert not any("2/2" in row[0] for row in table.rows)
+    assert {row.mode for row in judgement.findings.impact if row.lost.affected} == {
+        "sloppy, last write wins"
+    }
     assert "the default bucket lost none" in screen
     [trial] = load_recording(path.parent).trials
     assert trial.head.modes[0].bucket_type == "default"
-    assert all(" ".join(row) in screen for row in table.displayed_rows)
+    assert all(" ".join(row) in screen for row in table.rows)
     assert judgement.summary.conclusion in screen
     assert "requests failed on the minority side." in screen
-    # Programs may select rows by position, so those of release 0.10.0 come first.
-    modes = [row.mode for row in judgement.findings.impact[::2]]
-    assert modes == ["sloppy 2/2", "strict 2/2", "linearizable", "sloppy 2/2 lww"]
-    assert judgement.findings.availability[0].mode == "sloppy 2/2"
     for row in judgement.findings.impact:
-        if row.mode == "linearizable":
-            continue  # consistent buckets have no availability entries
         served = sum(
             entry.headline_count.affected
             for entry in judgement.findings.availability
@@ -71,14 +72,37 @@ def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
         assert served == row.during.failed.checked - row.during.failed.affected
 
 
-def test_json_table_keeps_the_rows_of_release_0_10_0(tmp_path):
-    [table] = json.loads(simulate(tmp_path, status=0).read_text())["summary"]["tables"]
-    assert [row[:2] for row in table["rows"]] == [
-        [mode, side]
-        for mode in ("sloppy 2/2", "strict 2/2", "consistent (linearizable)")
-        for side in ("majority", "minority")
-    ]
-    assert [row[1:] for row in table["rows"]] == [row[1:] for row in table["displayed_rows"][:6]]
+def test_report_has_one_name_for_each_mode(tmp_path):
+    path = simulate(tmp_path, status=0)
+    for text in (path.read_text(), path.with_name("report.html").read_text()):
+        assert "sloppy (default bucket)" in text
+        assert re.findall(r"(?<!such as )(?:sloppy|strict) 2/2", text) == []
+
+
+def test_slow_preload_and_slow_replica_reads_still_give_a_result(tmp_path, monkeypatch):
+    """Each key's first write takes effect but times out, and no replica is read in time."""
+    put_returning = BucketClient.put_returning
+
+    async def time_out_if_blind(bucket, key, value, *, context, **options):
+        found = await put_returning(bucket, key, value, context=context, **options)
+        if context is None:
+            raise DeadlineExceeded
+        return found
+
+    async def read_nothing(*_):
+        await asyncio.sleep(2)
+        return {}
+
+    monkeypatch.setattr(BucketClient, "put_returning", time_out_if_blind)
+    monkeypatch.setattr(RecoveryObserver, "_read", read_nothing)
+    monkeypatch.setattr(TrialContext, "wait_until_recovered", lambda stage: stage.recovery.wait(6))
+    path = simulate(tmp_path, status=0)
+    judgement = msgspec.json.decode(path.read_bytes(), type=RunJudgement)
+    assert {row[-1] for row in judgement.summary.tables[0].rows} == {"not known"}
+    screen = "\n".join(printed(load_recording(path.parent), judgement, terminal=False, width=200))
+    for text in (screen, path.with_name("report.html").read_text()):
+        assert "The time to converge is not known, because the lab could not read" in text
+        assert "did not converge" not in text
 
 
 def test_load_has_no_loss_stale_read_or_rejection_without_the_partition(tmp_path, monkeypatch):
@@ -109,17 +133,9 @@ def test_default_bucket_that_loses_writes_fails_the_run(tmp_path, monkeypatch):
     assert "the default bucket lost none" not in result["summary"]["conclusion"]
 
 
-def test_rows_labelled_sloppy_add_up_to_the_conclusion_and_json_keeps_its_wording(tmp_path):
-    path = simulate(tmp_path, status=0)
-    stored = msgspec.json.decode(path.read_bytes(), type=RunJudgement)
-    assert stored.title == "E49: A partition, for keys with one minority replica (simulated)"
-    assert stored.summary.tables[0].displayed_rows[-1][0] == "sloppy, last write wins"
-    recording = load_recording(path.parent)
-    shown = CapTradeOff().prepare_for_display(stored, recording)
-    assert shown.summary.tables[0].displayed_rows[0][0] == "sloppy (default bucket)"
-    sloppy = [row for row in shown.summary.tables[0].displayed_rows if "sloppy" in row[0]]
+def test_rows_labelled_sloppy_add_up_to_the_conclusion(tmp_path):
+    judgement = msgspec.json.decode(simulate(tmp_path, status=0).read_bytes(), type=RunJudgement)
+    assert judgement.title == "What a partition costs each quorum setting (simulated)"
+    sloppy = [row for row in judgement.summary.tables[0].rows if "sloppy" in row[0]]
     requests = sum(int(row[2].partition("/")[2]) for row in sloppy)
-    assert f"served all {requests} requests" in shown.summary.conclusion
-    lines = printed(recording, shown, terminal=True, width=SCREEN_COLUMNS)
-    assert "PASS What a partition costs" in lines[0]
-    assert len(lines) + NOTICE_LINES <= SCREEN_LINES, "\n".join(lines)
+    assert f"served all {requests} requests" in judgement.summary.conclusion

@@ -92,6 +92,7 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
             policy promises the same as `Conflicts.SIBLINGS` to a write with a context, so the mode
             has the same name and rules. After the preload, its workloads must send contexts.
         policy: the conflict policy with which the name ends, if a user asked for it by name.
+        title: replaces the name that is derived from the settings, throughout a report.
     """
 
     r: int
@@ -106,10 +107,15 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     label: str = ""
     untyped: bool = False
     policy: str = ""
+    title: str = ""
 
     @property
     def name(self) -> str:
         """The mode's label in tables and charts, e.g. `strict 2/2` (R/W), `sloppy 1/1 lww`."""
+        return self.title or self._derived_name
+
+    @property
+    def _derived_name(self) -> str:
         if self.label:
             return self._labelled_name
         if self.linearizable or self.conflicts is Conflicts.CONSISTENT:
@@ -135,6 +141,10 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
             return f"{name} {LINEARIZABLE_NAME}"
         name += "" if self.sloppy else " strict"
         return name if self.conflicts is Conflicts.SIBLINGS else f"{name} {self.conflicts}"
+
+    def with_title(self, title: str) -> "ConsistencyMode":
+        """The same settings and buckets under another name."""
+        return msgspec.structs.replace(self, title=title)
 
     @property
     def bucket_type(self) -> str:
@@ -163,8 +173,8 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     def slug(self) -> str:
         """The name as part of a bucket's name, e.g. `strict-2-2`."""
         if self.label:  # it can be long, and contain any character
-            return f"{self.conflicts}-{zlib.crc32(self.name.encode()):08x}"
-        return self.name.replace(" ", "-").replace("/", "-").replace("=", "").lower()
+            return f"{self.conflicts}-{zlib.crc32(self._derived_name.encode()):08x}"
+        return self._derived_name.replace(" ", "-").replace("/", "-").replace("=", "").lower()
 
 
 STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)

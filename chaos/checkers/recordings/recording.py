@@ -30,6 +30,8 @@ from chaos.errors import RecordingError
 LATE = "sent late, at most, s"
 """The key in `TrialMetadata.figures` for the longest delay in sending a scheduled request."""
 
+OVERFULL = "the lab had too many requests under way"
+"""The error of a scheduled request that the lab could not send. It is not the store's fault."""
 
 CONDITION_FAILED = 412
 """The HTTP status of a conditional write that was rejected because its condition did not hold."""
@@ -147,6 +149,11 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.action is not Action.GET
 
     @property
+    def was_sent(self) -> bool:
+        """Whether it left the lab. Otherwise, it says nothing about the store."""
+        return self.error != OVERFULL
+
+    @property
     def is_answered(self) -> bool:
         """Whether it succeeded, or was correctly rejected because its condition did not hold."""
         return self.outcome is Outcome.OK or self.status == CONDITION_FAILED
@@ -238,6 +245,7 @@ class RecoveryOutcome(enum.StrEnum):
     """Another fault cut off a replica before the replicas had converged."""
 
     NOT_CONVERGED = "not converged"
+    """The time ran out. Only `Recovery.behind_s` tells whether a replica was still behind."""
 
 
 class Recovery(msgspec.Struct, frozen=True, kw_only=True):
@@ -273,7 +281,7 @@ class ClusterSample(msgspec.Struct, frozen=True, kw_only=True):
             members it considers up, itself included.
         states: what each node's process is doing: `serving`, `paused`, `stopped`, `died`.
         watched: how many keys have their replicas compared.
-        divergent: how many of these differ between their primaries; None if none was compared.
+        divergent: how many of these differ between their primaries; None if that is not known.
         link_bytes: bytes of replies that reached the source of each link since the trial began.
     """
 
@@ -283,6 +291,12 @@ class ClusterSample(msgspec.Struct, frozen=True, kw_only=True):
     watched: int = 0
     divergent: int | None = None
     link_bytes: Mapping[str, int] = {}
+
+    @property
+    def silent_nodes(self) -> list[str]:
+        """The serving nodes that did not respond, so that a sum over all nodes is not known."""
+        serving = (node for node, state in self.states.items() if state == "serving")
+        return [node for node in serving if node not in self.nodes]
 
 
 class Placement(msgspec.Struct, frozen=True, kw_only=True):
@@ -362,6 +376,7 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
         hints: sums over all nodes: stored, delivered, superseded, expired, held.
         settings: the nodes' settings that differ from the store's defaults.
         figures: further numbers that the lab or the experiment measured, by name.
+        load_average: that of the machine's `cores` in the trial's last minute; 0 if not known.
     """
 
     name: str
@@ -386,6 +401,8 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
     hints: Mapping[str, int] = {}
     settings: Mapping[str, object] = {}
     figures: Mapping[str, float] = {}
+    load_average: float = 0.0
+    cores: int = 1
 
     def event_time_s(self, name: str) -> float | None:
         """The time of the last `TrialEvent` with this name; None if there is none."""

@@ -24,7 +24,7 @@ class Window(NamedTuple):
 
     def select(self, trial: Trial) -> Iterator[Operation]:
         """The operations that were sent in this window, even if they were due earlier."""
-        return (op for op in trial.operations if self.from_s <= op.invoked_s < self.until_s)
+        return (op for op in trial.operations if self.contains(op.invoked_s) and op.was_sent)
 
 
 def fault_window(trial: Trial) -> Window | None:

@@ -7,9 +7,11 @@ the end, no hints may remain, and only a key's primaries may hold it.
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from chaos.checkers.findings import Unknown
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, ReplicaState, Trial
 from chaos.checkers.support import objects
+from chaos.checkers.support.blind_spots import interpret_wait
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import FinalState, Place
 from dynamo.core.reports.wording import pluralize
@@ -38,11 +40,20 @@ def check(trial: Trial) -> RuleOutcome:
     return RULE.judge(trial, len(endings), numbers, breaches=breaches, unknown=unknown)
 
 
+def measure_convergence_s(trial: Trial) -> float | Unknown | None:
+    """The time from the end of the load until the replicas were equal; None if they never were."""
+    head = trial.head
+    quiet_s = head.event_time_s("quiet")
+    return interpret_wait(trial, head.converged_after_s, quiet_s, head.convergence_s_max)
+
+
 def _unknown(trial: Trial, endings: Iterable[FinalState]) -> Iterator[str]:
     if not trial.final:
         yield "no node reported its final state"
     else:
         yield from (end.why_incomplete for end in endings if end.why_incomplete)
+    if isinstance(after_s := measure_convergence_s(trial), Unknown):
+        yield f"the replicas could not be compared in time, because {after_s.reason}"
     if reads := _reads_meanwhile(trial):
         yield (
             f"{pluralize(len(reads), 'read')} occurred while waiting for replicas to converge, the"
@@ -52,9 +63,10 @@ def _unknown(trial: Trial, endings: Iterable[FinalState]) -> Iterator[str]:
 
 
 def _too_late(trial: Trial) -> Iterator[Breach]:
-    after_s = trial.head.converged_after_s
-    most_s = trial.head.convergence_s_max
-    if after_s is None or after_s > most_s:
+    after_s = measure_convergence_s(trial)
+    if isinstance(after_s, Unknown):
+        return
+    if after_s is None or after_s > trial.head.convergence_s_max:
         yield Breach("replicas did not converge within the time limit", kind="late")
 
 

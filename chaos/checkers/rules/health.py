@@ -6,6 +6,7 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.arrivals import describe_load_deviation
+from chaos.checkers.support.blind_spots import describe_busy_machine
 from chaos.checkers.support.processes import samples_by_process
 from dynamo.core.reports.wording import pluralize
 
@@ -36,10 +37,10 @@ def check(trial: Trial) -> RuleOutcome:
 def describe_start_under_overload(trial: Trial) -> str:
     """Describe a node that never finished starting, if an overloaded machine explains that.
 
-    Returns "" unless there is such a node, nothing crashed, and the lab itself was behind schedule.
+    Returns "" unless there is such a node, nothing crashed, and the machine was too busy.
     """
     nodes = "; ".join(breach.description for breach in _not_serving(trial))
-    busy = describe_load_deviation(trial)
+    busy = describe_load_deviation(trial) or describe_busy_machine(trial)
     return f"{nodes}; {busy}" if nodes and busy and not any(_crashes(trial)) else ""
 
 

@@ -28,7 +28,7 @@ def check(trial: Trial) -> RuleOutcome:
     objects = key_histories(trial, Conflicts.SIBLINGS)
     judged = [record for record in objects if record.final.has_converged]
     most = max((len(record.final.texts) for record in judged), default=0)
-    numbers = {"most_siblings": most, "keys_left_out": len(objects) - len(judged)}
+    numbers = {"most_siblings_at_the_end": most, "keys_left_out": len(objects) - len(judged)}
     breaches = [breach for record in judged for breach in _wrong(record)]
     return RULE.judge(
         trial, len(judged), numbers, breaches=breaches, unknown=describe_unread_replicas(objects)

@@ -9,10 +9,7 @@ from collections.abc import Iterator
 from itertools import count
 from random import Random
 
-from chaos.checkers.recordings.recording import LATE, Trial
-
-OVERFULL = "the lab had too many requests under way"
-"""The error of a scheduled request that the lab could not send. It is not the store's fault."""
+from chaos.checkers.recordings.recording import LATE, OVERFULL, Trial
 
 LATE_S_MAX = 2.0
 """If a request was sent later than this, the load was not the planned one."""
@@ -34,7 +31,7 @@ def poisson_arrivals(rate_hz: float, rng: Random) -> Iterator[float]:
 
 def describe_load_deviation(trial: Trial) -> str:
     """Why the load differed from its plan, which makes the trial invalid; "" if it did not."""
-    given_up = sum(operation.error == OVERFULL for operation in trial.operations)
+    given_up = sum(not operation.was_sent for operation in trial.operations)
     if given_up:
         return f"{given_up} of {len(trial.operations)} requests were never sent: {OVERFULL}"
     late_s = trial.head.figures.get(LATE, 0.0)

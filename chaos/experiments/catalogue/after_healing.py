@@ -13,7 +13,7 @@ from chaos.checkers.findings import (
     Finding,
     HealingCurve,
     Proportion,
-    RunJudgement,
+    RunSummary,
     SummaryTable,
     make_measurements,
     make_observation,
@@ -31,7 +31,6 @@ from chaos.experiments.measurements.impact import measure_impact
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import schedule_after_detection
-from chaos.report.summary import replace_tables
 from chaos.report.words import format_count
 from chaos.workloads.followed_writes import FollowedWrites
 
@@ -78,7 +77,7 @@ def check_reads_after_healing(trial: Trial) -> Iterator[Finding]:
         for sample in trial.samples
         if len(sample.nodes) == len(trial.head.nodes)
     )
-    backlog = next((hints for at_s, hints in pending if at_s >= BACKLOG_S_MIN), 0.0)
+    backlog = next((hints for at_s, hints in pending if at_s >= BACKLOG_S_MIN), None)
     if trial.name == PAPER:
         yield _check_control(trial, covered)
     else:
@@ -119,7 +118,7 @@ def _check_control(trial: Trial, reads: Sequence[ReadStaleness]) -> RuleOutcome:
 
 
 def _check_guarantee(
-    trial: Trial, reads: Sequence[ReadStaleness], backlog: float, healed_s: float
+    trial: Trial, reads: Sequence[ReadStaleness], backlog: float | None, healed_s: float
 ) -> RuleOutcome:
     stale = [read for read in reads if read.is_stale]
     breaches = [
@@ -135,6 +134,8 @@ def _check_guarantee(
         late = counter_increase(trial, ("hint_waits_failed_total",), healed_s + FRESH_AFTER_S)
         if late >= len(stale):
             unknown = f"replicas stopped waiting for a hint {late:g} times; use an idle machine"
+    elif backlog is None:
+        unknown = "the pending hints could not be counted on every node"
     elif not backlog:
         unknown = f"all hints were delivered within {BACKLOG_S_MIN:g} s, before the check had ended"
     numbers = {"pending_hints": backlog}
@@ -150,7 +151,7 @@ def _separate_first_seconds(table: SummaryTable, trial: Trial) -> SummaryTable:
     impact = measure_impact(trial, after_from_s=healed_s + FRESH_AFTER_S)
     covered = [row.after for row in impact if row.after]
     rows = []
-    for row, after in zip(table.displayed_rows, covered, strict=True):
+    for row, after in zip(table.rows, covered, strict=True):
         mode, side, failed, _, stale, _, *rest = row
         rows.append(
             (
@@ -170,7 +171,7 @@ def _separate_first_seconds(table: SummaryTable, trial: Trial) -> SummaryTable:
         f" {format_count(early_failed)} requests failed and {format_count(early_stale)} reads were"
         " stale."
     )
-    return replace(table, displayed_rows=tuple(rows), periods=periods)
+    return replace(table, rows=tuple(rows), periods=periods)
 
 
 def _subtract(whole: Sequence[Proportion], part: Sequence[Proportion]) -> Proportion:
@@ -187,8 +188,8 @@ class AfterHealing(Experiment):
     displayed_title = "Stale reads end within two seconds of healing"
     hypothesis = (
         "In the Dynamo paper's design, reads stay stale after a network partition until hinted"
-        " handoff has finished. If a read has its key's hints delivered first, stale reads end with"
-        " the partition."
+        " handoff has finished. If a read has its key's hints delivered first, stale reads end"
+        " within two seconds."
     )
     faults = (
         "n1 and n2 are cut off from n3, n4 and n5 for about ten seconds, and store their clients'"
@@ -236,12 +237,7 @@ class AfterHealing(Experiment):
             for name, title, is_enabled in variants
         )
 
-    def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
+    def adjust_summary(self, summary: RunSummary, recording: Recording) -> RunSummary:
         trials = {trial.name: trial for trial in recording.trials}
-        tables = [
-            _separate_first_seconds(table, trials[table.trial])
-            for table in judgement.summary.tables
-        ]
-        hypothesis = judgement.hypothesis.replace("with the partition", "within two seconds")
-        judgement = replace(replace_tables(judgement, tables), hypothesis=hypothesis)
-        return super().prepare_for_display(judgement, recording)
+        tables = (_separate_first_seconds(table, trials[table.trial]) for table in summary.tables)
+        return replace(summary, tables=tuple(tables))

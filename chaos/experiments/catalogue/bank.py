@@ -29,6 +29,9 @@ INDEPENDENT_WRITES_BREAK_TOTAL: Final = Rule(
 
 _METHODS: Final = {INDEPENDENT_TRANSFERS: "Independent writes", TRANSFERS: "Transactions"}
 
+_INDEPENDENT: Final = SLOPPY_LWW.with_title("independent writes")
+_TRANSACTIONAL: Final = CONSISTENT.with_title("transactions")
+
 _ACCOUNTS: Final = 12
 """The total survives if one side has written last to every account, which this makes unlikely."""
 _RATE_HZ: Final = 8
@@ -124,7 +127,6 @@ class Bank(Experiment):
     safety = (check_minority_fails,)
     expect = (compare_methods,)
     is_brief = True
-    mode_labels = {SLOPPY_LWW.name: "independent writes", CONSISTENT.name: "transactions"}  # noqa: RUF012
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         cut = preferred_cut(cuts)
@@ -135,8 +137,8 @@ class Bank(Experiment):
             title=f"links {PAST[CutKind(cut)]}",
             sides=SIDES,
             load=(
-                *load_per_mode([SLOPPY_LWW], IndependentTransfers, _RATE_HZ, **accounts),
-                *load_per_mode([CONSISTENT], TransactionalTransfers, _RATE_HZ, **accounts),
+                *load_per_mode([_INDEPENDENT], IndependentTransfers, _RATE_HZ, **accounts),
+                *load_per_mode([_TRANSACTIONAL], TransactionalTransfers, _RATE_HZ, **accounts),
             ),
             faults=(schedule_after_detection(split, _PARTITION_S),),
             after_s=_AFTER_S,

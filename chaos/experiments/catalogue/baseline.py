@@ -35,7 +35,9 @@ def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
     yield make_observation(
         "In each trial, at least {answered_percent} of requests succeeded. Median write latency"
         " was {with_proxies_ms} through the proxies and {without_ms} without them.",
-        answered_percent=min(share or 0 for share in answered.values()),
+        answered_percent=None
+        if None in answered.values()
+        else min(share or 0 for share in answered.values()),
         **took(Action.PUT, 0.5),
     )
     yield Table(

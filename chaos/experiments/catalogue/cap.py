@@ -16,7 +16,6 @@ from chaos.checkers.findings import (
     ClientImpact,
     Finding,
     Observation,
-    RunJudgement,
     sum_proportions,
 )
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
@@ -25,9 +24,10 @@ from chaos.checkers.recordings.modes import (
     DEFAULT_BUCKET,
     SLOPPY_LWW,
     STRICT,
+    Conflicts,
     ConsistencyMode,
 )
-from chaos.checkers.recordings.recording import Recording, Trial
+from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, fault_window
 from chaos.checkers.rules.coverage import HINT, UNMET
 from chaos.experiments.experiment import Experiment, conclude_each_trial
@@ -37,7 +37,6 @@ from chaos.experiments.trial.plan import MAJORITY, MINORITY, NODES, TrialPlan, l
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind, preferred_cut
 from chaos.faults.schedule import schedule_after_detection
-from chaos.report.summary import relabel_modes
 from chaos.report.words import format_count
 from chaos.workloads.serial_updates import PreloadedUpdates
 from dynamo.core.reports.wording import pluralize
@@ -48,14 +47,12 @@ MINORITY_FAILS: Final = Rule(
     "no strict or consistent request succeeds on the minority side", "request", needs_cases=True
 )
 
-_MODE_LABELS: Final = {
-    DEFAULT_BUCKET.name: "sloppy, with siblings",
-    STRICT.name: "strict, with siblings",
-    SLOPPY_LWW.name: "sloppy, last write wins",
-}
-_RELABELLED: Final = {_MODE_LABELS[DEFAULT_BUCKET.name]: "sloppy (default bucket)"}
-"""Applies only if the recording shows that the row was measured in a bucket without a type."""
-_SLOPPY_MODES: Final = (SLOPPY_LWW.name, DEFAULT_BUCKET.name)
+_MODES: Final = (
+    DEFAULT_BUCKET.with_title("sloppy (default bucket)"),
+    STRICT.with_title("strict, with siblings"),
+    CONSISTENT.with_title("consistent (linearizable)"),
+    SLOPPY_LWW.with_title("sloppy, last write wins"),
+)
 
 _KEYS: Final = 16
 """Enough that some keys stay idle while the minority side's requests wait for their timeouts."""
@@ -65,14 +62,20 @@ _PARTITION_S: Final = 10
 _AFTER_S: Final = 4
 
 
+def _sloppy_modes(trial: Trial) -> dict[str, Conflicts]:
+    """The conflict resolution of each sloppy mode, by its name."""
+    return {mode.name: mode.conflicts for mode in trial.head.modes if mode.sloppy}
+
+
 def check_minority_fails(trial: Trial) -> RuleOutcome:
     """Check the minority side's requests that both began and ended within the partition."""
     partition = fault_window(trial) or Window(0, 0)
+    sloppy = _sloppy_modes(trial)
     requests = [
         request
         for request in partition.select(trial)
         if request.side == MINORITY
-        and request.mode not in _SLOPPY_MODES
+        and request.mode not in sloppy
         and partition.contains(request.returned_s)
     ]
     breaches = [
@@ -88,8 +91,9 @@ def check_minority_fails(trial: Trial) -> RuleOutcome:
 @conclude_each_trial
 def _conclude(trial: Trial) -> Iterator[Finding]:
     rows = list(measure_impact(trial))
-    yield Observation(_describe_sloppy([row for row in rows if row.mode in _SLOPPY_MODES]))
-    yield Observation(_describe_strict([row for row in rows if row.mode not in _SLOPPY_MODES]))
+    sloppy = _sloppy_modes(trial)
+    yield Observation(_describe_sloppy([row for row in rows if row.mode in sloppy]))
+    yield Observation(_describe_strict([row for row in rows if row.mode not in sloppy]))
     if losses := _describe_losses(trial, rows):
         yield Observation(losses)
 
@@ -108,11 +112,14 @@ def _describe_sloppy(rows: Sequence[ClientImpact]) -> str:
 
 
 def _describe_losses(trial: Trial, rows: Sequence[ClientImpact]) -> str:
-    latest = sum_proportions(row.lost for row in rows if row.mode == SLOPPY_LWW.name)
-    default = sum_proportions(row.lost for row in rows if row.mode == DEFAULT_BUCKET.name)
+    sloppy = _sloppy_modes(trial)
+    latest, default = (
+        sum_proportions(row.lost for row in rows if sloppy.get(row.mode) is conflicts)
+        for conflicts in (Conflicts.LWW, Conflicts.SIBLINGS)
+    )
     if not (latest.checked and default.checked):
         return ""
-    keeper = "the default bucket" if DEFAULT_BUCKET in trial.head.modes else "siblings"
+    keeper = "the default bucket" if any(mode.untyped for mode in trial.head.modes) else "siblings"
     return (
         f"Last write wins lost {pluralize(latest.affected, 'acknowledged write')}; {keeper}"
         f" lost {default.affected or 'none'}."
@@ -165,18 +172,9 @@ class CapTradeOff(Experiment):
     safety = (check_minority_fails,)
     expect = (_conclude, check_predicted_availability)
     is_brief = True
-    mode_labels = _MODE_LABELS
-    added_modes = frozenset({SLOPPY_LWW.name})
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        # This is also the order of the findings in `summary.json`, so add new modes at the end.
-        modes = (DEFAULT_BUCKET, STRICT, CONSISTENT, SLOPPY_LWW)
-        return (plan_partition(modes, cuts, seed),)
-
-    def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
-        if any(DEFAULT_BUCKET in trial.head.modes for trial in recording.trials):
-            judgement = relabel_modes(judgement, _RELABELLED)
-        return super().prepare_for_display(judgement, recording)
+        return (plan_partition(_MODES, cuts, seed),)
 
 
 def plan_partition(

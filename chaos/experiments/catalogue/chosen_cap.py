@@ -1,16 +1,16 @@
 """The experiment `cap` for a user's own settings, given with `--config` or `--quorum`."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 import msgspec
 
 from chaos.checkers.findings import (
+    ClientImpact,
     Findings,
     Observation,
     Proportion,
-    RunJudgement,
     collect_findings,
     make_observation,
     sum_proportions,
@@ -25,11 +25,16 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.impact import measure_impact, measure_impact_map
 from chaos.experiments.trial.plan import MAJORITY, MINORITY, TrialPlan
-from chaos.report.summary import relabel_modes
 from chaos.report.words import format_count
 
 _TOTAL_RATE_HZ_MAX: Final = 48
 """Updates per second in all modes together, so that many rows do not overload the machine."""
+
+_ANOMALIES: Final[Mapping[str, Callable[[ClientImpact], Proportion]]] = {
+    "Stale reads during the partition": lambda row: row.during.stale,
+    "Lost writes": lambda row: row.lost,
+    "Reads with conflicts": lambda row: row.conflicts,
+}
 
 
 class ChosenCapTradeOff(Experiment):
@@ -64,7 +69,8 @@ class ChosenCapTradeOff(Experiment):
         return f"{super().command} {self.chosen.options}"
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        modes = self.chosen.modes
+        labels = self.chosen.labels
+        modes = [mode.with_title(labels.get(mode.name, "")) for mode in self.chosen.modes]
         plan = plan_partition(modes, cuts, seed)
         cluster = {"bucket_types": {**BUCKET_TYPES, **self.chosen.bucket_types}}
         rate_hz_max = _TOTAL_RATE_HZ_MAX / len(modes)
@@ -83,9 +89,6 @@ class ChosenCapTradeOff(Experiment):
         )
         points = measure_impact_map(trial, "a partition, for keys mostly on the majority side")
         return msgspec.structs.replace(found, impact_map=tuple(points))
-
-    def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
-        return super().prepare_for_display(relabel_modes(judgement, self.chosen.labels), recording)
 
 
 def _describe_failures(trial: Trial) -> Iterator[Observation]:
@@ -127,20 +130,16 @@ def _can_write_every_key_on_minority_side(mode: ConsistencyMode) -> bool:
 
 def _describe_anomalies(trial: Trial) -> Iterator[Observation]:
     impact = list(measure_impact(trial))
-    stale = []
-    lost = []
-    conflicts = []
-    for mode in trial.head.modes:
-        rows = [row for row in impact if row.mode == mode.name]
-        if sum_proportions(row.during.stale for row in rows).affected:
-            stale.append(_short_name(mode))
-        if sum_proportions(row.lost for row in rows).affected:
-            lost.append(_short_name(mode))
-        if sum_proportions(row.conflicts for row in rows).affected:
-            conflicts.append(_short_name(mode))
-    yield _list_modes("Stale reads during the partition", stale)
-    yield _list_modes("Lost writes", lost)
-    yield _list_modes("Reads with conflicts", conflicts)
+    for heading, count_of in _ANOMALIES.items():
+        counts = {
+            _short_name(mode): sum_proportions(
+                count_of(row) for row in impact if row.mode == mode.name
+            )
+            for mode in trial.head.modes
+        }
+        yield _list_modes(heading, [name for name, count in counts.items() if count.affected])
+        if unchecked := [name for name, count in counts.items() if not count.checked]:
+            yield _list_modes("Nothing could be checked for", unchecked)
 
 
 def _count_failures(requests: Sequence[Operation], mode: ConsistencyMode, side: str) -> Proportion:

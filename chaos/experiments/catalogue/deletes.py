@@ -44,16 +44,17 @@ def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
         "tombstones_collected", counter_increase(trial, COLLECTED), predicted=expected
     )
     yield Measurement("tombstones_kept_while_a_primary_was_dead", trial.head.figures.get(BURIED))
-    took = "Tombstones still remained" if after_s is None else "The last tombstone was collected"
+    time_s = tombstones.measure_collection_s(trial)
+    took = "Tombstones still remained" if time_s is None else "The last tombstone was collected"
     yield make_observation(
         "{deleted:key} were deleted while a node was down or isolated. {shown_again} of"
         " {reads:later read} returned a deleted value. "
         + took
-        + " {after_s} after the faults were healed.",
+        + " {time_to_collect_tombstones_s} after the faults were healed.",
         deleted=len(tombstones.deleted_keys(trial)),
         shown_again=len(tombstones.find_resurrections(trial)),
         reads=len(tombstones.reads_after_deletion(trial)),
-        after_s=FORGOTTEN_S_MAX if after_s is None else after_s,
+        time_to_collect_tombstones_s=FORGOTTEN_S_MAX if time_s is None else time_s,
     )
 
 

@@ -14,8 +14,9 @@ from chaos.checkers.predictions.availability import (
     reachability_without_nodes,
 )
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
-from chaos.checkers.recordings.recording import Operation, Outcome, Placement, RecordedFault, Trial
+from chaos.checkers.recordings.recording import Operation, Outcome, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
+from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
 from chaos.checkers.support.objects import placements_by_key
 from chaos.checkers.support.spans import certain_fault_span
 from chaos.experiments.experiment import Experiment, conclude_each_trial
@@ -100,7 +101,8 @@ def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
     after_s = None if up_s is None else up_s - resumed_s
     numbers = {"all_up_after_s": after_s, "limit_s": MARKED_UP_S_MAX}
     holds = after_s is not None and after_s <= MARKED_UP_S_MAX
-    unknown = "" if pause.ended else "the node never resumed"
+    seen_s = interpret_wait(trial, after_s if holds else None, resumed_s, MARKED_UP_S_MAX)
+    unknown = why_unknown(seen_s) if pause.ended else "the node never resumed"
     yield RESUMED_NODE_IS_UP.judge(trial, 1, numbers, holds=holds, unknown=unknown)
     yield Measurement("until_all_saw_all_as_up_s", after_s)
     if after_s is not None:
@@ -139,35 +141,8 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
 
 def _can_succeed(trial: Trial, frozen: str, request: Operation, mode: ConsistencyMode) -> bool:
     where = placements_by_key(trial)[request.bucket_and_key]
-    if _supports_hedging(trial):
-        action = WRITE if request.is_write else READ
-        reaches = reachability_without_nodes([frozen])
-        return can_be_answered(where, mode, action, request.node, reaches)
-    if request.is_write:
-        return can_write_without_node(frozen, where, mode, request.node)
-    return can_read_without_node(frozen, where, mode)
-
-
-def _supports_hedging(trial: Trial) -> bool:
-    """False for releases up to 0.6.0, as found in old recordings or run with `--node-command`."""
-    metrics = (node for sample in trial.samples for node in sample.nodes.values())
-    return any("writes_hedged_total" in node for node in metrics)
-
-
-def can_read_without_node(frozen: str, where: Placement, mode: ConsistencyMode) -> bool:
-    """Whether an unhedged read meets R while one node is frozen and not yet suspected."""
-    return sum(primary != frozen for primary in where.primaries) >= mode.r
-
-
-def can_write_without_node(frozen: str, where: Placement, mode: ConsistencyMode, node: str) -> bool:
-    """Whether an unhedged write through `node` meets W while a frozen node is not yet suspected.
-
-    With a sloppy quorum, the coordinator replaces the frozen primary by a stand-in.
-    """
-    coordinator = node if node in where.primaries else where.primaries[0]
-    if coordinator == frozen:
-        return False
-    return mode.sloppy or sum(primary != frozen for primary in where.primaries) >= mode.w
+    action = WRITE if request.is_write else READ
+    return can_be_answered(where, mode, action, request.node, reachability_without_nodes([frozen]))
 
 
 class FrozenNode(Experiment):

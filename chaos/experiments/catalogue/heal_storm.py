@@ -8,6 +8,7 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
+from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
 from chaos.checkers.support.counters import (
     HINTS_DELIVERED,
     KEYS_REPAIRED,
@@ -99,15 +100,20 @@ def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     end_s = load_end_s(trial)
     whole = [sample for sample in trial.samples if len(sample.nodes) == len(trial.head.nodes)]
 
-    def held_at(at_s: float) -> float:
-        return next((hints_held(sample) for sample in reversed(whole) if sample.at_s <= at_s), 0.0)
+    def held_at(at_s: float) -> float | None:
+        return next((hints_held(sample) for sample in reversed(whole) if sample.at_s <= at_s), None)
 
     held = held_at(healed_s)
-    drained = [sample.at_s for sample in whole if hints_held(sample) <= LEFT_SHARE_MAX * held]
+    drained = [
+        sample.at_s for sample in whole if hints_held(sample) <= LEFT_SHARE_MAX * (held or 0)
+    ]
     after_s = next((at_s - healed_s for at_s in drained if healed_s <= at_s <= end_s), None)
     took_s = end_s - healed_s if after_s is None else after_s
-    numbers = {"left": held_at(healed_s + took_s + 1e-6), "after_s": took_s}
-    yield HINTS_DRAIN_UNDER_LOAD.judge(trial, int(held), numbers, holds=after_s is not None)
+    unknown = why_unknown(interpret_wait(trial, after_s, healed_s, took_s))
+    numbers = {"left": None if unknown else held_at(healed_s + took_s + 1e-6), "after_s": took_s}
+    yield HINTS_DRAIN_UNDER_LOAD.judge(
+        trial, int(held or 0), numbers, holds=after_s is not None, unknown=unknown
+    )
     seconds = [Window(healed_s + n, healed_s + n + 1) for n in range(int(end_s - healed_s))]
     most = max(
         (

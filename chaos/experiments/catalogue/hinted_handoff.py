@@ -10,16 +10,18 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.predictions.availability import reachability_without_nodes
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import RecordedFault, Trial
+from chaos.checkers.rules.convergence import measure_convergence_s
 from chaos.checkers.support import counters
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import Place, placements_by_key
 from chaos.clusters.local.waiting import wait_until
+from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import (
     check_all_sides_had_requests,
     measure_availability,
 )
-from chaos.experiments.measurements.node_counters import is_gauge_zero, read_gauge
+from chaos.experiments.measurements.node_counters import is_gauge_zero, read_gauge, sum_gauge
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
 from chaos.faults.fault import Fault
@@ -49,8 +51,9 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     hang, primary, crash = trial.head.faults
     [dead] = primary.targets
     [holder] = crash.targets
-    before = [sample for sample in trial.samples if sample.at_s <= crash.began.from_s]
-    hinted = counters.hints_held(before[-1]) if before else 0.0
+    complete = [sample for sample in trial.samples if not sample.silent_nodes]
+    before = [sample for sample in complete if sample.at_s <= crash.began.from_s]
+    hinted = counters.hints_held(before[-1]) if before else None
     kept, delivered = _kept_by(trial, crash)
     expected = len(_to_be_hinted(trial, hang))
     hints = trial.head.hints
@@ -70,7 +73,11 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     )
     uncounted = "the remaining hints were not counted" if left is None else ""
     yield HOLDERS_DELIVER_INDEPENDENTLY.judge(
-        trial, int(max(hinted - kept, 0)), {"undelivered": left}, holds=not left, unknown=uncounted
+        trial,
+        int(max((hinted or 0) - kept, 0)),
+        {"undelivered": left},
+        holds=not left,
+        unknown=uncounted,
     )
     yield HINTS_SURVIVE_CRASH.judge(
         trial, int(kept), {"delivered": delivered}, holds=delivered == kept
@@ -91,8 +98,10 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
         holder=holder,
         survived=delivered,
     )
-    took = "did not converge" if after_s is None else "converged in {until_replicas_converged_s}"
-    yield make_observation(f"After the last restart, without load, the replicas {took}.")
+    time_s = measure_convergence_s(trial)
+    took = "did not converge" if time_s is None else "converged in {time_to_converge_s}"
+    template = f"After the last restart, without load, the replicas {took}."
+    yield make_observation(template, time_to_converge_s=time_s)
 
 
 class HintedHandoff(Experiment):
@@ -155,6 +164,8 @@ class HintedHandoff(Experiment):
                     AWAY_S, f"{primary} is down; stand-ins are accepting its writes"
                 )
             hints = await read_gauge(stage, "hints_held")
+            if not hints:
+                raise ClusterError("no node responded when the lab counted the hints")
             holder = max(sorted(hints), key=lambda node: hints[node])
             async with stage.inject(Fault.of("kill", holder)):
                 stage.say(f"{holder} is down with {hints[holder]} hints; restarting {primary}")
@@ -162,7 +173,8 @@ class HintedHandoff(Experiment):
                 await wait_until(
                     lambda: is_gauge_zero(stage, "hints_held"), within_s=DELIVERED_S_MAX
                 )
-                stage.figures[LEFT] = sum((await read_gauge(stage, "hints_held")).values())
+                if (left := await sum_gauge(stage, "hints_held")) is not None:
+                    stage.figures[LEFT] = left
 
 
 def _kept_by(trial: Trial, crash: RecordedFault) -> tuple[float, float]:

@@ -270,7 +270,7 @@ def measure_fault_cost(trial: Trial) -> FaultCost:
         reads=len(reads),
         locks_shared=sum(count > 1 for count in holders.values()),
         locks=len(holders),
-        set_ms=1000 * median(calm_s or [0.0]),
+        set_ms=1000 * median(calm_s) if calm_s else None,
         jobs=jobs.count_jobs(trial),
         setup=SETUPS[contender].setup,
     )

@@ -9,6 +9,7 @@ from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.recordings.windows import Window
+from chaos.checkers.rules.convergence import measure_convergence_s
 from chaos.checkers.support import counters
 from chaos.checkers.support.objects import final_state_of, placements_by_key, states_by_key
 from chaos.checkers.support.spans import certain_fault_span
@@ -86,14 +87,15 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     yield REPAIR_BYTES_ARE_BOUNDED.judge(trial, differing, numbers, holds=sent_kb <= most_kb)
     yield Measurement("keys_copied", moved, differing, differing * (MOVED_MAX - 1))
     yield Measurement("sent_above_the_idle_rate_kb", sent_kb, differing * VALUE_BYTES / 1000)
-    yield Measurement("until_the_hash_trees_were_equal_s", after_s := trial.head.converged_after_s)
-    took = "differed." if after_s is None else "converged in {until_the_hash_trees_were_equal_s}."
+    yield Measurement("until_the_hash_trees_were_equal_s", trial.head.converged_after_s)
+    time_s = measure_convergence_s(trial)
+    took = "still differed" if time_s is None else "converged in {time_to_converge_s}"
     yield Observation(
         "{node} is a primary for {keys:key}, and {title}. {differing} keys differed, and"
-        " {keys_copied} copies were made. Repair sent {sent_above_the_idle_rate_kb}, and the hash"
-        " trees " + took,
+        " {keys_copied} copies were made. Repair sent {sent_above_the_idle_rate_kb}.",
         {"node": node, "keys": len(held), "title": trial.head.title, "differing": differing},
     )
+    yield Observation(f"The hash trees {took}.", {"time_to_converge_s": time_s})
 
 
 def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:

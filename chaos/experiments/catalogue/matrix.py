@@ -59,9 +59,6 @@ MODES: Final = tuple(
 
 REGISTERS = "registers"
 SETS = "set-add"
-STRINGS = "strings"
-COUNTERS = "increments"
-"""The Redis workloads that measured the mode `linearizable` in recordings up to 0.5.0."""
 
 _Case = tuple[Hashable, bool]
 """A key, and whether one request for it failed, was stale or was lost, whichever is counted."""
@@ -155,7 +152,7 @@ def measure_cap_map_points(
         window = window_of(trial) or calm._replace(until_s=calm.until_s - TAIL_S)
         checks = check_reads_for_staleness(trial.operations, trial.head.modes, alike=True)
         is_stale = {read.operation: read.is_stale for read in checks}
-        for op in window.select(select_workloads(trial, REGISTERS, STRINGS)):
+        for op in window.select(select_workloads(trial, REGISTERS)):
             if op.note != PRELOAD:
                 unanswered[op.mode].append(((number, op.key), not op.is_answered))
             if op.index in is_stale:
@@ -173,46 +170,27 @@ def measure_cap_map_points(
                 mode=mode.name,
                 fault=fault,
                 unavailable=refusals.percent if asked else None,
-                stale=staleness.percent if asked else None,
-                lost=losses.percent,
+                stale=staleness.percent if stale[mode.name] else None,
+                lost=losses.percent if added else None,
                 requests=len(asked),
                 keys=len({key for key, _ in asked}),
                 additions=len(added),
                 unavailable_interval=refusals.interval if asked else None,
                 stale_interval=interval_of(staleness, is_promised=mode.has_overlapping_quorums)
-                if asked
+                if stale[mode.name]
                 else None,
-                lost_interval=interval_of(losses, is_promised=mode.conflicts is not Conflicts.LWW),
+                lost_interval=interval_of(losses, is_promised=mode.conflicts is not Conflicts.LWW)
+                if added
+                else None,
             )
             yield add_conflicts_and_convergence(point, trials)
 
 
 def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[_Case]:
-    """Yield (set or counter, whether lost) for each acknowledged set addition or increment."""
-    if not mode.linearizable:
-        for number, outcome in enumerate(
-            additions.outcomes_of_sets(select_workloads(trial, SETS), mode)
-        ):
-            yield from (
-                (number, element in outcome.lost) for element in sorted(outcome.acknowledged)
-            )
-        return
-    # An increment is lost if another one returned the same total, or if its total is above the
-    # counter's final value.
-    last = {
-        op.bucket_and_key: sum(map(int, op.shown or ()))
-        for op in trial.last_reads
-        if op.mode == mode.name
-    }
-    seen = set()
-    for op in select_workloads(trial, COUNTERS).operations:
-        if op.shown:
-            total = int(op.shown[0])
-            yield (
-                op.bucket_and_key,
-                (op.bucket_and_key, total) in seen or total > last.get(op.bucket_and_key, 0),
-            )
-            seen.add((op.bucket_and_key, total))
+    """Yield (set, whether lost) for each acknowledged set addition."""
+    outcomes = additions.outcomes_of_sets(select_workloads(trial, SETS), mode)
+    for number, outcome in enumerate(outcomes):
+        yield from ((number, element in outcome.lost) for element in sorted(outcome.acknowledged))
 
 
 def select_workloads(trial: Trial, *workloads: str) -> Trial:
@@ -320,9 +298,7 @@ class Matrix(Experiment):
             rounds = list(group)
             detected += measure_cap_map_points(rounds, title)
             whole += measure_cap_map_points(rounds, title, whole_fault=True)
-        answered = check_predicted_availability(
-            [select_workloads(trial, REGISTERS) for trial in trials]
-        )
+        answered = check_predicted_availability(trials, workload=REGISTERS)
         omissions = self.chosen.describe_omissions() if self.chosen else []
         return replace(
             answered,

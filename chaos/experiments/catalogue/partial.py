@@ -14,6 +14,7 @@ from chaos.checkers.recordings.windows import (
     requests_in,
     steady_fault_window,
 )
+from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_increase
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import placements_by_key
@@ -67,19 +68,23 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     writes = acknowledged_writes(requests_in(trial, steady_fault_window(trial)))
     count = sum(write.node in PAIR and write.bucket_and_key in shared for write in writes)
     numbers = {f"{mode}, equal_after_s": after_s for mode, after_s in equal.items()}
-    yield REPLICAS_CONVERGE_DURING_CUT.judge(trial, count, numbers, holds=len(took) == len(MODES))
+    slowest_s = max(took) if len(took) == len(MODES) else None
+    time_s = interpret_wait(trial, slowest_s, window.from_s, window.until_s - window.from_s)
+    yield REPLICAS_CONVERGE_DURING_CUT.judge(
+        trial, count, numbers, holds=time_s is not None, unknown=why_unknown(time_s)
+    )
     yield from (Measurement("equal_after_the_last_request_s", s, group=m) for m, s in equal.items())
     yield from make_measurements(hints_delivered_meanwhile=hinted, keys_repaired_meanwhile=mended)
     when = (
-        "converged {equal_s} after the last request"
-        if len(took) == len(MODES)
+        "converged {time_to_converge_s} after the last request"
+        if time_s is not None
         else "did not converge in time"
     )
     yield make_observation(
         "With the link still cut, the replicas " + when + ". Other nodes had delivered"
         " {hints_delivered_meanwhile:hint}, and anti-entropy had repaired"
         " {keys_repaired_meanwhile:key}.",
-        equal_s=max(took, default=None),
+        time_to_converge_s=time_s,
     )
 
 

@@ -11,6 +11,7 @@ from typing import Final
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
+from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.trial.context import Traffic, TrialContext
@@ -92,6 +93,7 @@ async def _watch(stage: TrialContext, gone: str) -> None:
     """Count the nodes that learn of the removal and then lose it again through gossip."""
     until_s = stage.clock_s() + WATCHED_S
     knows = set[str]()
+    responded = set[str]()
     forgot = 0
     while stage.clock_s() < until_s:
         for node in stage.serving_nodes:
@@ -99,6 +101,7 @@ async def _watch(stage: TrialContext, gone: str) -> None:
                 members = await stage.observer.read_members(node)
             except DynamoError:
                 continue  # a busy machine, or a crash that another rule reports
+            responded.add(node)
             if gone not in members:
                 knows.add(node)
             elif node in knows:
@@ -110,7 +113,9 @@ async def _watch(stage: TrialContext, gone: str) -> None:
     logged = sum(
         _revivals(stage.deployment.directory / node / "log", gone) for node in stage.serving_nodes
     )
-    stage.figures |= {FORGOT: max(forgot, logged), BACK: len(stage.serving_nodes) - len(knows)}
+    stage.figures |= {FORGOT: max(forgot, logged), BACK: len(responded - knows)}
+    if silent := sorted(set(stage.serving_nodes) - responded):
+        raise ClusterError(f"cannot read the member list of {', '.join(silent)}")
 
 
 def _revivals(log: Path, member: str) -> int:

@@ -54,16 +54,20 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
     for protocol, mode in (("HTTP", SLOPPY), ("Redis", REDIS)):
         sick, dead = trials
         asked = _requests(trials[0], mode)
-        answered = percent_answered(asked) or 0.0
+        answered = percent_answered(asked)
         sick_ms, dead_ms = (latency_quantile_ms(_requests(trial, mode), 0.99) for trial in trials)
         share = {"answered_percent": answered}
         speed = {"p99_ms": sick_ms, "dead_p99_ms": dead_ms}
         rule = _for_protocol(AVAILABLE_WITH_SLOW_NODE, protocol)
-        holds = answered >= ANSWERED_PERCENT_MIN
+        holds = answered is None or answered >= ANSWERED_PERCENT_MIN
         yield rule.judge(sick, len(asked), share, holds=holds)
         rule = _for_protocol(TAIL_LATENCY_IS_BOUNDED, protocol)
-        holds = (sick_ms or 0.0) <= P99_FACTOR_MAX * (dead_ms or 0.0)
-        yield rule.judge(sick, len(asked) if sick_ms else 0, speed, holds=holds)
+        if sick_ms is None:
+            yield rule.judge(sick)
+        elif dead_ms is None:
+            yield rule.judge(sick, unknown="no request succeeded beside the dead node")
+        else:
+            yield rule.judge(sick, len(asked), speed, holds=sick_ms <= P99_FACTOR_MAX * dead_ms)
         yield Measurement("requests_answered_percent", answered, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", sick_ms, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", dead_ms, trial=dead.name, group=protocol)

@@ -19,6 +19,7 @@ from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_LWW, ConsistencyMode
 from chaos.checkers.recordings.recording import LATE, Operation, Trial
 from chaos.checkers.rules.last_write_wins import find_anomalies, find_lost_updates
 from chaos.checkers.rules.latency_guarantee import LIMIT_MS, Exclusion, LatencyGuarantee
+from chaos.checkers.support.blind_spots import describe_busy_machine
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
@@ -240,6 +241,13 @@ def _list_requests(trial: Trial) -> Iterator[Table]:
         yield Table("Requests that the guarantee excludes", note, excluded)
 
 
+def _describe_guarantee(trial: Trial, result: _BucketResult) -> str:
+    if result.is_met:
+        return "met"
+    is_known = result.covered and not _describe_busy_machine(trial)
+    return "not met" if is_known else "not known"
+
+
 def _tabulate_guarantee(trials: Sequence[Trial]) -> Table:
     records = []
     for trial in trials:
@@ -252,7 +260,7 @@ def _tabulate_guarantee(trials: Sequence[Trial]) -> Table:
                     "limit_ms": result.limit_ms,
                     "late_or_failed": (len(result.missed), len(result.covered)),
                     "excluded": sum(map(len, result.excluded.values())),
-                    "guarantee": "met" if result.is_met else "not met",
+                    "guarantee": _describe_guarantee(trial, result),
                 }
             )
     note = "Only the trial with the default settings decides the run's verdict."
@@ -276,7 +284,7 @@ def _check_reads(trial: Trial) -> RuleOutcome:
 
 def _describe_busy_machine(trial: Trial) -> str:
     if (delay_s := trial.head.figures.get(LATE, 0.0)) <= _LAB_DELAY_S_MAX:
-        return ""
+        return describe_busy_machine(trial)
     return (
         f"the lab itself fell {1000 * delay_s:.0f} ms behind schedule, so this machine is too busy"
         " or too slow to measure latency; stop other programs, or use --simulated"

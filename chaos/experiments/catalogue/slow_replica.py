@@ -74,7 +74,7 @@ class _Sorted:
     def __init__(self, trial: Trial) -> None:
         [fault] = trial.head.faults
         self.trial = trial
-        self.all_primaries = trial.head.modes[-1]  # sloppy in recordings up to 0.6.0
+        self.all_primaries = trial.head.modes[-1]
         self.slow = min(set.intersection(*(set(link.split(">")) for link in fault.targets)))
         from_s, until_s = certain_fault_span(fault, trial.head.duration_s)
         self.window = Window(from_s, until_s - TAIL_S)
@@ -167,7 +167,7 @@ def _waits(found: _Sorted) -> RuleOutcome:
     breaches = [
         Breach(f"{op.label} took only {ms:.0f} ms", (op.index,)) for op, ms in early.items()
     ]
-    numbers = {"quickest_ms": min(took_ms.values(), default=0), "shortest_delay_ms": LEAST_MS}
+    numbers = {"quickest_ms": min(took_ms.values(), default=None), "shortest_delay_ms": LEAST_MS}
     return FULL_QUORUM_WAITS.judge(found.trial, len(took_ms), numbers, breaches=breaches)
 
 

@@ -12,9 +12,11 @@ from chaos.checkers.recordings.recording import StoreKind, Trial
 from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.checkers.rules import convergence, health, lost_writes, resurrection
 from chaos.checkers.rules.fault_effects import check_fault_injection
+from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.regions import REGION_NODES, SIDES
 from chaos.experiments.experiment import Experiment, conclude_each_trial
+from chaos.experiments.measurements.node_counters import sum_gauge
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.experiments.trial.run_plan import make_planned_traffic
@@ -74,7 +76,10 @@ def check_free_space(trial: Trial) -> Iterator[Finding]:
     yield make_observation(template, title=trial.head.title, refused=refused, writes=attempted)
     if FITTED in figures:
         numbers = {"free_after_s": recovered_s}
-        yield DISK_SPACE_IS_RECLAIMED.judge(trial, 1, numbers, holds=recovered_s is not None)
+        free = interpret_wait(trial, recovered_s, trial.head.event_time_s("healed"), RECOVERY_S_MAX)
+        yield DISK_SPACE_IS_RECLAIMED.judge(
+            trial, 1, numbers, holds=free is not None, unknown=why_unknown(free)
+        )
         yield make_observation(
             "With the small keys that followed, {keys_that_fitted:key} were written before the"
             " disks were full."
@@ -143,10 +148,8 @@ class SmallDisks(Experiment):
                 stage.figures[REFUSED] = sum(writer.refused for writer in writers)
                 stage.figures[FAILED] = sum(writer.failed - writer.refused for writer in writers)
                 if evicts:
-                    figures = await stage.observer.read_stats(stage.serving_nodes)
-                    stage.figures[EVICTED] = sum(
-                        metrics["evicted_keys_total"] for metrics in figures.values()
-                    )
+                    if (evicted := await sum_gauge(stage, "evicted_keys_total")) is not None:
+                        stage.figures[EVICTED] = evicted
                 else:
                     stage.say("writing small keys until a write is rejected")
                     await asyncio.gather(*(writer.fill() for writer in writers))

@@ -4,11 +4,12 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Table, make_observation
+from chaos.checkers.findings import Finding, Measurement, Table, Unknown, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import TAIL_S
+from chaos.checkers.rules.convergence import measure_convergence_s
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import (
@@ -106,12 +107,14 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         requests=len(asked),
         stale_percent=summarize_staleness(seen).percent,
     )
-    if None in (took_s := [trial.head.converged_after_s for trial in trials]):
+    if None in (took_s := [measure_convergence_s(trial) for trial in trials]):
         yield make_observation("Replicas did not converge in at least one round.")
     else:
-        equal_s = max(filter(None, took_s), default=0.0)
+        unknown = next((time for time in took_s if isinstance(time, Unknown)), None)
+        known_s = (time for time in took_s if isinstance(time, int | float))
         yield make_observation(
-            "Replicas converged within {equal_s} of the last request.", equal_s=equal_s
+            "Replicas converged within {time_to_converge_s} of the last request.",
+            time_to_converge_s=unknown or max(known_s, default=None),
         )
     faults = [
         {"round": trial.head.title, "from_s": fault.began.until_s}

@@ -47,11 +47,11 @@ def check_calls_answered(trial: Trial) -> Iterator[Finding]:
         return
     nodes = [node for node in trial.head.nodes if node not in trial.head.faults[0].targets]
     late = list(known.select(trial))
-    shares = {node: percent_answered(op for op in late if op.node == node) or 0.0 for node in nodes}
+    shares = {node: percent_answered(op for op in late if op.node == node) for node in nodes}
     numbers = {f"through_{node}_percent": share for node, share in shares.items()}
-    yield RUNNING_NODES_ARE_AVAILABLE.judge(
-        trial, len(late), numbers, holds=min(shares.values()) >= ANSWERED_PERCENT_MIN
-    )
+    holds = all(share is None or share >= ANSWERED_PERCENT_MIN for share in shares.values())
+    unknown = [f"no call was sent to {node}" for node, share in shares.items() if share is None]
+    yield RUNNING_NODES_ARE_AVAILABLE.judge(trial, len(late), numbers, holds=holds, unknown=unknown)
     calls = [op for op in whole.select(trial) if op.node in nodes]
     pause_s = longest_outage_s([op for op in calls if op.is_answered], whole)
     if trial.name == KILLED:

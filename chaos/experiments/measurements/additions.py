@@ -49,6 +49,8 @@ def check_no_addition_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOut
 
     Only buckets with siblings and consistent buckets are checked.
     """
+    if not trial.final:
+        return NO_ADDITION_IS_LOST.judge(trial, unknown="no node reported its final state")
     operations = {op.index: op for op in trial.operations}
     promised = Conflicts.SIBLINGS, Conflicts.CONSISTENT
     modes = [mode for mode in trial.head.modes if mode.conflicts in promised]

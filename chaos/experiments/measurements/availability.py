@@ -4,6 +4,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
+from msgspec.structs import replace
+
 from chaos.checkers.findings import Availability, Findings, Observation, collect_findings
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions import availability as predictions
@@ -12,7 +14,6 @@ from chaos.checkers.recordings import windows
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.arrivals import OVERFULL
 from chaos.checkers.support.objects import select_by_conflict_mode
 from chaos.report.times import percent_answered, quantile
 from chaos.workloads.workload import PRELOAD
@@ -79,32 +80,36 @@ def all_nodes_up_since_s(trial: Trial, from_s: float) -> float | None:
 
 
 def check_predicted_availability(
-    trials: Sequence[Trial], *, tail_s: float = windows.TAIL_S
+    trials: Sequence[Trial], *, tail_s: float = windows.TAIL_S, workload: str = ""
 ) -> Findings:
     """Compares the requests answered during a fault with what the keys' placement allows."""
-    # Leave out consistent buckets: the prediction assumes that the receiving node coordinates a
-    # read.
-    trials = [
-        select_by_conflict_mode(trial, *set(Conflicts) - {Conflicts.CONSISTENT}) for trial in trials
-    ]
-    rows = measure_availability(trials, tail_s=tail_s)
-    rules = [
-        check_all_sides_had_requests(trial, rows)
-        for trial in trials
-        if trial.head.faults and trial.operations
-    ]
+    rows = measure_availability(trials, tail_s=tail_s, workload=workload)
+    rules = []
+    for trial in trials:
+        predictable = select_by_conflict_mode(trial, *set(Conflicts) - {Conflicts.CONSISTENT})
+        requests = tuple(op for op in predictable.operations if workload in ("", op.workload))
+        if trial.head.faults and requests:
+            modes = {request.mode for request in requests}
+            own = [row for row in rows if row.mode in modes]
+            rules.append(check_all_sides_had_requests(replace(trial, operations=requests), own))
     return collect_findings([Observation("{availability}", is_detail=True), *rules, *rows])
 
 
 def measure_availability(
-    trials: Iterable[Trial], reaches: Reaches | None = None, *, tail_s: float = windows.TAIL_S
+    trials: Iterable[Trial],
+    reaches: Reaches | None = None,
+    *,
+    tail_s: float = windows.TAIL_S,
+    workload: str = "",
 ) -> tuple[Availability, ...]:
     """The percentage of each side's requests that were answered during a fault.
 
     Args:
-        trials: each has one fault, or several that begin and end together.
+        trials: each has one fault, or several that begin and end together. Pass all of its
+            requests, because they determine the period that counts as "during the fault".
         reaches: which nodes could reach each other; by default derived from the faults.
         tail_s: requests sent this close to the end of the fault are not predicted.
+        workload: if given, only its requests are counted.
     """
     return tuple(
         row
@@ -113,12 +118,18 @@ def measure_availability(
         for mode in trial.head.modes
         for side in (*trial.head.sides, "roaming")
         for action in ACTIONS
-        if (row := _row(trial, mode, side, action, reached_, tail_s))
+        if (row := _row(trial, mode, side, action, reached_, tail_s, workload))
     )
 
 
 def _row(
-    trial: Trial, mode: ConsistencyMode, side: str, action: str, reaches: Reaches, tail_s: float
+    trial: Trial,
+    mode: ConsistencyMode,
+    side: str,
+    action: str,
+    reaches: Reaches,
+    tail_s: float,
+    workload: str,
 ) -> Availability | None:
     group = mode.name, side
 
@@ -126,7 +137,9 @@ def _row(
         return [
             op
             for op in windows.requests_in(trial, window)
-            if (op.mode, op.side) == group and op.action in ACTIONS[action] and op.error != OVERFULL
+            if (op.mode, op.side) == group
+            and op.action in ACTIONS[action]
+            and workload in ("", op.workload)
         ]
 
     counted = asked(windows.steady_fault_window(trial, tail_s))
@@ -134,6 +147,12 @@ def _row(
     if measured is None:
         return None
     whole = asked(windows.whole_fault_window(trial))
+    predicted = None
+    # The prediction assumes that the receiving node coordinates a read.
+    if mode.conflicts is not Conflicts.CONSISTENT:
+        sent = predictions.count_requests_by_target(counted, action)
+        placements = trial.head.placements
+        predicted = predictions.predicted_answered_percent(sent, placements, mode, action, reaches)
     return Availability(
         trial=trial.name,
         mode=mode.name,
@@ -143,13 +162,7 @@ def _row(
         measured_before=percent_answered(asked(windows.undetected_fault_window(trial))),
         measured_whole_fault=percent_answered(whole),
         requests_whole_fault=len(whole),
-        predicted=predictions.predicted_answered_percent(
-            predictions.count_requests_by_target(counted, action),
-            trial.head.placements,
-            mode,
-            action,
-            reaches,
-        ),
+        predicted=predicted,
         requests=len(counted),
     )
 

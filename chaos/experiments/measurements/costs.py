@@ -7,7 +7,7 @@ to the results of a fault-free baseline trial.
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Observation, Proportion, Table
+from chaos.checkers.findings import Finding, Observation, Proportion, Table, Unknown
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Operation, RecoveryOutcome, Trial
 from chaos.checkers.recordings.windows import (
@@ -232,6 +232,8 @@ def _check_amount(trial: Trial, quorum: Quorum, cost: str) -> RuleOutcome:
     time = measure_recovery(trial, quorum.mode.name)
     if time is None:
         return rule.judge(trial, unknown="the time to converge was not measured")
+    if isinstance(time, Unknown):
+        return rule.judge(trial, unknown=time.reason)
     if time.is_upper_bound and (time.seconds > most or 0 < least <= time.seconds):
         return rule.judge(trial, unknown=f"the lab could only measure the time as {time}")
     if time.has_converged:

@@ -1,15 +1,15 @@
 """Measures what clients observed in each phase of a trial, including membership changes. Pure."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, Observation, Table, make_observation
 from chaos.checkers.outcomes import Breach, Rule
-from chaos.checkers.recordings.recording import Operation, Trial
+from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, whole_fault_window
 from chaos.checkers.rules.staleness import check_reads_for_staleness, reads_in_window
-from chaos.checkers.support.arrivals import OVERFULL
+from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.experiment import conclude_each_trial
 from chaos.experiments.measurements.availability import latency_quantile_ms, unanswered_breaches
@@ -69,18 +69,22 @@ def measure_requests_by_phase(trial: Trial) -> Iterator[Finding]:
 def check_rebalancing_ended(trial: Trial) -> Iterator[Finding]:
     """Check that the rebalancing ended, and tabulate what clients saw in each phase."""
     head = trial.head
-    took_s = _took_s(trial)
+    took_s = interpret_wait(trial, _took_s(trial), head.event_time_s("ordered"))
     serving = {state.node for state in trial.final}
     holding = {state.node for state in trial.final if state.primary and state.digest}
     breaches = (
         [Breach("partition transfers were still in progress at the end")] if took_s is None else []
     )
     breaches += [Breach(f"{node} holds no keys", node=node) for node in sorted(serving - holding)]
-    yield REBALANCING_COMPLETES.judge(trial, len(serving), breaches=breaches)
-    yield Measurement("duration_of_the_move_s", took_s)
+    yield REBALANCING_COMPLETES.judge(
+        trial, len(serving), breaches=breaches, unknown=why_unknown(took_s)
+    )
+    yield Measurement("duration_of_the_move_s", _took_s(trial))
     ending = "did not complete" if took_s is None else "took {duration_of_the_move_s}"
     yield make_observation(
-        f"Rebalancing {ending} ({{title}}). From the time it started:", title=head.title
+        f"Rebalancing {ending} ({{title}}). From the time it started:",
+        title=head.title,
+        duration_of_the_move_s=took_s,
     )
     yield from _by_mode(
         trial, Window(head.event_time_s("ordered") or head.duration_s, head.duration_s)
@@ -95,7 +99,7 @@ def check_all_answered(trial: Trial) -> Iterator[Finding]:
     If the members did not change, the requests since the fault count.
     """
     since_s = trial.head.event_time_s("ordered") or trial.head.event_time_s("broken") or 0.0
-    asked = _sent(Window(since_s, trial.head.duration_s).select(trial))
+    asked = list(Window(since_s, trial.head.duration_s).select(trial))
     yield EVERY_REQUEST_SUCCEEDS.judge(
         trial, len(asked), {"from_s": since_s}, breaches=unanswered_breaches(asked)
     )
@@ -107,10 +111,6 @@ def _took_s(trial: Trial) -> float | None:
     return None if ordered_s is None or moved_s is None else moved_s - ordered_s
 
 
-def _sent(operations: Iterable[Operation]) -> list[Operation]:
-    return [operation for operation in operations if operation.error != OVERFULL]
-
-
 def _stale(trial: Trial, window: Window, mode: str, side: str | None = None) -> int:
     reads = reads_in_window(check_reads_for_staleness(trial.operations, trial.head.modes), *window)
     return sum(read.is_stale for read in reads if read.mode == mode and side in (None, read.side))
@@ -119,7 +119,7 @@ def _stale(trial: Trial, window: Window, mode: str, side: str | None = None) -> 
 def _by_mode(trial: Trial, window: Window) -> Iterator[Observation]:
     template = "With {mode}, {answered} of {sent} requests succeeded ({stale:stale read})."
     for mode in (mode.name for mode in trial.head.modes):
-        if asked := _sent(op for op in window.select(trial) if op.mode == mode):
+        if asked := [op for op in window.select(trial) if op.mode == mode]:
             answered = sum(op.is_answered for op in asked)
             stale = _stale(trial, window, mode)
             yield make_observation(
@@ -144,11 +144,7 @@ def _table(trial: Trial) -> Table:
         for phase, window in split_into_phases(trial).items()
         for mode in trial.head.modes
         for side in trial.head.sides or ["all"]
-        if (
-            asked := _sent(
-                op for op in window.select(trial) if (op.mode, op.side) == (mode.name, side)
-            )
-        )
+        if (asked := [op for op in window.select(trial) if (op.mode, op.side) == (mode.name, side)])
     ]
     return Table(
         f"Client results by phase ({trial.name})",

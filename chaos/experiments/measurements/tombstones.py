@@ -2,8 +2,10 @@
 
 from typing import Final
 
+from chaos.checkers.findings import Unknown
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
 from chaos.checkers.support.causality import Causality
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.missed_writes import is_answered_read
@@ -70,6 +72,12 @@ def tombstones_collected_after_s(trial: Trial) -> float | None:
     forgotten_s = trial.head.event_time_s(FORGOTTEN)
     healed_s = trial.head.event_time_s("healed")
     return None if forgotten_s is None or healed_s is None else forgotten_s - healed_s
+
+
+def measure_collection_s(trial: Trial) -> float | Unknown | None:
+    """Like `tombstones_collected_after_s`, but None only if tombstones were seen to remain."""
+    healed_s = trial.head.event_time_s("healed")
+    return interpret_wait(trial, tombstones_collected_after_s(trial), healed_s, FORGOTTEN_S_MAX)
 
 
 def reads_after_deletion(trial: Trial) -> list[Operation]:
@@ -148,8 +156,14 @@ def _forgets(trial: Trial) -> RuleOutcome:
     after_s = tombstones_collected_after_s(trial)
     numbers = {"all_gone_after_s": after_s, "limit_s": FORGOTTEN_S_MAX}
     deletes = sum(map(_is_deletion, trial.operations))
+    time_s = measure_collection_s(trial)
     return TOMBSTONES_ARE_COLLECTED.judge(
-        trial, deletes, numbers, breaches=left, holds=after_s is not None
+        trial,
+        deletes,
+        numbers,
+        breaches=left,
+        holds=time_s is not None,
+        unknown=why_unknown(time_s),
     )
 
 

@@ -242,8 +242,7 @@ def _report(
 ) -> RunJudgement:
     files.save_experiment_file(experiment, directory)
     judgement = judge_run(experiment, recording)
-    displayed = experiment.prepare_for_display(judgement, recording)
     anomalies = find_anomalies(recording)
-    path = build_report(recording, judgement, directory, anomalies, displayed=displayed)
-    terminal.show_judgement(console, recording, displayed, path, details=details)
-    return displayed
+    path = build_report(recording, judgement, directory, anomalies)
+    terminal.show_judgement(console, recording, judgement, path, details=details)
+    return judgement

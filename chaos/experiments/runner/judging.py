@@ -9,6 +9,7 @@ from chaos.checkers.findings import (
     Anomalies,
     Findings,
     RunJudgement,
+    Unknown,
     collect_findings,
     make_observation,
 )
@@ -19,11 +20,14 @@ from chaos.checkers.rules import coverage, health, lost_writes, reads, redis_cli
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.arrivals import describe_load_deviation
+from chaos.checkers.support.blind_spots import describe_busy_machine
 from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.objects import select_by_conflict_mode
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.impact import measure_impact
+from chaos.experiments.runner.simulated_run import find_real_requirement
 from chaos.faults.links import PAST, CutKind
+from chaos.report.recovery import measure_recovery
 from chaos.report.sentences import describe_comparison
 from chaos.report.summary import summarize_run
 
@@ -49,29 +53,30 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
         findings = collect_findings(
             [make_observation("A planned fault did not occur, so the run is inconclusive.")]
         )
-    always = [
-        outcome
-        for trial in recording.trials
-        for outcome in (
-            *experiment.rules(trial),
-            check_load_was_sent(trial),
-            check_ran_to_end(trial),
-        )
-    ]
-    rules = (
+    # The headline names the first reason for an inconclusive run, so the root causes come first.
+    outcomes = (
+        *map(check_ran_to_end, recording.trials),
+        *map(check_load_was_sent, recording.trials),
         *_tried(experiment, recording),
+        *(outcome for trial in recording.trials for outcome in experiment.rules(trial)),
         *([coverage.check(recording.trials, experiment.meets)] if experiment.meets else []),
-        *always,
         *findings.rules,
         *_predictions(findings),
     )
+    busy = {trial.name: describe_busy_machine(trial) for trial in recording.trials}
+    any_busy = next(filter(None, busy.values()), "")  # for the outcomes of the whole run
+    rules = [_excuse(outcome, busy.get(outcome.trial, any_busy)) for outcome in outcomes]
     run = recording.run
     tables = filter(None, [reads.tabulate_stale_reads(recording.trials)])
     impact = tuple(row for trial in recording.trials for row in measure_impact(trial))
     headlines = findings.rules if experiment.has_headline_rules else ()
+    title = experiment.displayed_title or f"{experiment.id}: {experiment.title}"
+    summary = summarize_run(
+        recording.trials, replace(findings, impact=impact), is_brief=experiment.is_brief
+    )
     return RunJudgement(
         experiment=experiment.name,
-        title=f"{experiment.id}: {experiment.title}{' (simulated)' if run.simulated else ''}",
+        title=f"{title} (simulated)" if run.simulated else title,
         hypothesis=experiment.hypothesis,
         faults=f"{experiment.faults}{_cuts(recording)}",
         must_hold=experiment.must_hold,
@@ -85,13 +90,8 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
             impact=impact,
         ),
         headline_rules=tuple(outcome.rule for outcome in headlines),
-        summary=summarize_run(
-            recording.trials,
-            replace(findings, impact=impact),
-            mode_labels=experiment.mode_labels,
-            added_modes=experiment.added_modes,
-            is_brief=experiment.is_brief,
-        ),
+        summary=experiment.adjust_summary(summary, recording),
+        caveat=" ".join(_describe_caveats(experiment, recording)),
         is_brief=experiment.is_brief,
         seed=run.seed,
         command=run.command,
@@ -100,6 +100,29 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
         simulated=run.simulated,
         trials=tuple(trial.name for trial in recording.trials),
     )
+
+
+def _excuse(outcome: RuleOutcome, busy: str) -> RuleOutcome:
+    """On a busy machine, a missed deadline or prediction says nothing about the store."""
+    if not busy or outcome.is_safety or outcome.verdict is not Verdict.FAIL:
+        return outcome
+    return replace(outcome, verdict=Verdict.INVALID, unknown=(busy,))
+
+
+def _describe_caveats(experiment: Experiment, recording: Recording) -> Iterator[str]:
+    """Say what the lab could not measure, and what to do if the machine was too busy."""
+    trials = recording.trials
+    times = (measure_recovery(trial) for trial in trials)
+    if unknown := next((time for time in times if isinstance(time, Unknown)), None):
+        yield f"The time to converge is not known, because {unknown.reason}."
+    busy = next(filter(None, map(describe_busy_machine, trials)), "")
+    if busy:
+        yield f"Requests may have timed out because {busy}."
+    if not recording.run.simulated and (
+        busy or unknown or any(map(describe_load_deviation, trials))
+    ):
+        simulate = "" if find_real_requirement(experiment) else ", or add --simulated"
+        yield f"For a reliable result, stop other programs and run it again{simulate}."
 
 
 def _why_aborted(trial: Trial) -> str:
@@ -201,8 +224,14 @@ def _predictions(findings: Findings) -> Iterator[RuleOutcome]:
         missed = [
             Breach(": ".join(describe_comparison(comparison)))
             for comparison in own
-            if not comparison.is_as_predicted
+            if comparison.verdict is Verdict.FAIL
+        ]
+        unknown = [
+            f"{describe_comparison(comparison)[0]} could not be measured"
+            for comparison in own
+            if comparison.verdict is Verdict.INVALID
         ]
         yield replace(
-            MEASUREMENTS_MATCH_PREDICTIONS.judge(None, len(own), breaches=missed), trial=trial
+            MEASUREMENTS_MATCH_PREDICTIONS.judge(None, len(own), breaches=missed, unknown=unknown),
+            trial=trial,
         )

@@ -1,6 +1,7 @@
 """Runs an experiment on real processes: starts a cluster for each trial, and records it."""
 
 import asyncio
+import os
 import platform
 import shutil
 import time
@@ -140,9 +141,18 @@ async def run(
             with freeze_heap():
                 trial = await perform_trial(order, plan, opener, progress)
             trial = replace(trial, head=replace(trial.head, repeated=reason))
+        trial = _add_machine_load(trial)
         save_trial(order.directory, trial)
         trials.append(trial)
     return Recording(run=head, trials=tuple(trials))
+
+
+def _add_machine_load(trial: Trial) -> Trial:
+    with suppress(AttributeError, OSError):  # Windows has no load average
+        # The load average covers the whole machine, even if a container may use fewer cores.
+        head = replace(trial.head, load_average=os.getloadavg()[0], cores=os.cpu_count() or 1)
+        return replace(trial, head=head)
+    return trial
 
 
 def save_run_metadata(

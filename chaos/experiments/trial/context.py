@@ -112,22 +112,26 @@ class TrialContext(Nemesis):
     # ---- load
 
     async def prepare(self, *workloads: Workload) -> None:
-        """Let workloads write their initial data, and look up the primaries of their objects."""
+        """Look up the primaries of the workloads' objects, and write their initial data."""
         self.say("preparing")
         for workload in workloads:
             if properties := workload.mode.database_properties:
                 await self.set_database_properties(workload.bucket, properties)
             if workload.mode.untyped and workload.mode.n != self.plan.untyped_n:
                 await self._set_replica_count(workload)
-            await workload.prepare(self.clients)
-        modes = {place: workload.mode for workload in workloads for place in workload.object_keys()}
-        await self._locate(list(modes))
-        self._modes |= modes
+        candidates = [place for workload in workloads for place in workload.object_keys()]
+        await self._locate(candidates)
         placements = {
             (placement.bucket, placement.key): placement for placement in self.placements.values()
         }
         for workload in workloads:
             workload.set_placements(placements)
+        modes = {place: workload.mode for workload in workloads for place in workload.object_keys()}
+        self._modes |= modes
+        for unused in set(candidates) - self._modes.keys():
+            del self.placements[unused]
+        for workload in workloads:
+            await workload.prepare(self.clients)
         known = list(self.placements)
         watched = WATCHED_KEYS_LIGHT if self.plan.light_sampling else WATCHED_MAX
         if self.plan.samples_replicas:

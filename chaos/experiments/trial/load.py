@@ -19,8 +19,8 @@ from itertools import chain, takewhile
 from random import Random
 from typing import Final, Self
 
-from chaos.checkers.recordings.recording import Action, Outcome
-from chaos.checkers.support.arrivals import OVERFULL, even_arrivals, poisson_arrivals
+from chaos.checkers.recordings.recording import OVERFULL, Action, Outcome
+from chaos.checkers.support.arrivals import even_arrivals, poisson_arrivals
 from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import SettingError
 from chaos.workloads.clients.lab_client import LabClient, RequestLog

@@ -90,7 +90,7 @@ class RecoveryObserver:
 
     @asynccontextmanager
     async def run_in_background(self) -> AsyncIterator[None]:
-        """Allow observations during the block. Those that outlast it did not converge."""
+        """Allow observations during the block. Those that outlast it end unfinished."""
         async with first_error_task_group() as self._group:
             try:
                 yield
@@ -147,15 +147,17 @@ class RecoveryObserver:
                 remaining = await self._survey(key.place)
                 key.versions = _intersect(key.versions, remaining.versions)
             asked_s = self._clock_s()
-            await self._compare(key)
+            if await self._compare(key):
+                watch.behind_s = asked_s
             if not self._find_behind(key):
                 return
-            watch.behind_s = asked_s
             await asyncio.sleep(POLL_S)
 
-    async def _compare(self, key: _KeyProgress) -> None:
-        """Ask the primaries that were behind whether they have caught up."""
-        key.note(await self._read(key.place, self._find_behind(key)))
+    async def _compare(self, key: _KeyProgress) -> bool:
+        """Ask the primaries that were behind again, and return whether one was seen to still be."""
+        reports = await self._read(key.place, self._find_behind(key))
+        key.note(reports)
+        return not key.current.issuperset(reports)
 
     async def _survey(self, place: ObjectKey) -> _KeyProgress:
         """Find all versions of a key in any copy or hint, and the nodes that have them all.

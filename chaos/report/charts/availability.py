@@ -20,8 +20,8 @@ from chaos.report.words import (
 )
 
 _CELL_IN = 0.38
-_NAMES_IN = 1.85
-_NAME_CHARACTERS_MAX = 24
+_NAMES_IN = 2.0
+_NAME_CHARACTERS_MAX = 26
 _HEAD_IN = 0.72
 _GAP_IN = 0.25
 _COLUMN_IN = 0.98
@@ -58,7 +58,8 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
         heading="Failed requests during the fault: measured and predicted",
         description=f"{_in_words(found)} Each cell shows how many requests"
         " failed from the start of the fault; darker cells had more failures. The second line"
-        " covers only the time after detection, with the prediction in parentheses.",
+        " covers only the time after detection, with the prediction in parentheses. Consistent"
+        " buckets have no prediction.",
         figure=figure,
         tips=tips,
         data=format_table("Failed requests", "", map(_row, found)),
@@ -76,7 +77,7 @@ def _in_words(found: Sequence[Availability]) -> str:
             f"{len(off)} of {len(predicted)} cells miss their prediction (outlined and marked ✘)."
         )
     furthest = f", within {format_number(widest)} percentage points" if widest >= _SEEN else ""
-    return f"All {len(predicted)} cells match the prediction{furthest}."
+    return f"All {len(predicted)} cells with a prediction match it{furthest}."
 
 
 def _columns(cells: Sequence[Availability]) -> tuple[tuple[str, str], ...]:

@@ -51,7 +51,12 @@ _COLUMNS: Final = (
     _Column("locks with\ntwo holders", lambda cost: _share(cost.locks_shared, cost.locks)),
     _Column("jobs\nlost", lambda cost: _jobs(cost, lambda jobs: jobs.lost)),
     _Column("jobs\nrun twice", lambda cost: _jobs(cost, lambda jobs: jobs.run_twice)),
-    _Column("SET without\na fault, ms", lambda cost: [(cost.set_ms, f"{cost.set_ms:.1f}")]),
+    _Column(
+        "SET without\na fault, ms",
+        lambda cost: [
+            (0, "not known") if cost.set_ms is None else (cost.set_ms, f"{cost.set_ms:.1f}")
+        ],
+    ),
 )
 
 

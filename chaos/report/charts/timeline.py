@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import pairwise, permutations
-from operator import attrgetter
 
 import numpy as np
 from matplotlib.axes import Axes
@@ -70,6 +69,8 @@ def _how_to_read(trial: Trial) -> str:
         )
     if trial.head.faults:
         text += " Faults are shaded, more darkly while they were being injected or healed."
+    if any(sample.silent_nodes for sample in trial.samples):
+        text += " A curve has a gap where a running node did not respond to the lab."
     return text
 
 
@@ -256,7 +257,7 @@ def _curve_rows(trial: Trial, notes: Anomalies) -> list[TimeAxisPanel]:
         _rate_row(trial, "Stale reads per second", notes.stale, style.STALE),
         _rate_row(trial, "Acknowledged writes lost per second", notes.lost or None, style.LOST),
         _sampled_row(trial, "Hints stored on running nodes", _hints, style.OK),
-        _sampled_row(trial, _divergent_title(trial), attrgetter("divergent"), style.LOST),
+        _sampled_row(trial, _divergent_title(trial), _divergent, style.LOST),
         _siblings_row(trial),
     ]
     return [row for row in rows if row is not None]
@@ -268,21 +269,21 @@ def _divergent_title(trial: Trial) -> str:
 
 
 def _hints(sample: ClusterSample) -> float | None:
-    return (
-        hints_held(sample)
-        if any("hints_held" in metrics for metrics in sample.nodes.values())
-        else None
-    )
+    is_counted = any("hints_held" in metrics for metrics in sample.nodes.values())
+    return hints_held(sample) if is_counted and not sample.silent_nodes else None
+
+
+def _divergent(sample: ClusterSample) -> float | None:
+    return None if sample.silent_nodes else sample.divergent
 
 
 def _sampled_row(
     trial: Trial, title: str, value_of: Callable[[ClusterSample], float | None], colour: str
 ) -> TimeAxisPanel | None:
     points = [(sample.at_s, value_of(sample)) for sample in trial.samples]
-    known = [(at_s, value) for at_s, value in points if value is not None]
-    if not known:
+    if all(value is None for _, value in points):
         return None
-    return TimeAxisPanel(title, _CURVE_IN, lambda axes: _curve(axes, trial, known, colour))
+    return TimeAxisPanel(title, _CURVE_IN, lambda axes: _curve(axes, trial, points, colour))
 
 
 def _rate_row(
@@ -321,10 +322,14 @@ def _binned_row(
     return TimeAxisPanel(title, _CURVE_IN, lambda axes: _curve(axes, trial, points, colour))
 
 
-def _curve(axes: Axes, trial: Trial, points: Sequence[tuple[float, float]], colour: str) -> None:
+def _curve(
+    axes: Axes, trial: Trial, points: Sequence[tuple[float, float | None]], colour: str
+) -> None:
+    """Draw a step curve, with a gap wherever a value is not known."""
     at_s = [at for at, _ in points]
-    values = [value for _, value in points]
-    highest = max(values)
+    values = np.array([value for _, value in points], dtype=float)
+    known = [value for _, value in points if value is not None]
+    highest = max(known)
     axes.set_ylim(0, 1.12 * highest or 1)
     axes.set_yticks([0, highest] if highest else [0])
     axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: format_number(value)))
@@ -333,8 +338,8 @@ def _curve(axes: Axes, trial: Trial, points: Sequence[tuple[float, float]], colo
     axes.step(at_s, values, where="post", color=colour)
     axes.axhline(0, color=style.LINE, linewidth=0.8)
     words = (
-        (f"max {format_number(highest)}", f"last {format_number(values[-1])}")
+        (f"max {format_number(highest)}", f"last {format_number(known[-1])}")
         if highest
-        else ("none",)
+        else ("none seen",)
     )
     style.add_legend(axes, [LegendLine(text, ink=style.MUTED) for text in words])

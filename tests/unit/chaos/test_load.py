@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Outcome
-from chaos.checkers.support.arrivals import OVERFULL, even_arrivals, poisson_arrivals
+from chaos.checkers.recordings.recording import OVERFULL, Action, Outcome
+from chaos.checkers.support.arrivals import even_arrivals, poisson_arrivals
 from chaos.errors import LabError, SettingError
 from chaos.experiments.trial.load import LoadGenerator, RequestStream
 from chaos.workloads.clients.lab_client import LabClient, RequestLog

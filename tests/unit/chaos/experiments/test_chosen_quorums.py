@@ -82,7 +82,7 @@ def test_lab_cluster_gets_the_effective_settings(tmp_path, properties, name, exp
     assert (mode.name, chosen.omissions) == (name, ())
     plan = resolve_with_quorums(experiment, chosen).plan_trials(["drop"], 1)[0]
     created = settings_of(plan).cluster.types[mode.bucket_type]
-    assert plan.modes == chosen.modes
+    assert tuple(mode.with_title("") for mode in plan.modes) == chosen.modes
     assert (created["n_val"], created["allow_mult"]) == (mode.n, mode.conflicts == "siblings")
 
 

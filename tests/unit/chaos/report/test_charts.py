@@ -301,8 +301,9 @@ def test_lost_writes_are_plotted_at_invocation_time():
         ("converged", 11.0, 8, "converged between 2.0 s and 2.5 s after"),
         ("converged", 9.0, 8, "converged at most 2.5 s after"),
         ("converged", 11.45, 4, "observed 4 of that bucket's 8 keys"),
-        ("not converged", 11.45, 8, "did not converge within 2.5 s"),
-        ("interrupted", 11.45, 8, "2.5 s after the fault ended, when the next fault began"),
+        ("not converged", 11.45, 8, "did not converge within 2.4 s"),
+        ("not converged", 9.0, 8, "not known, because the lab could not read all replicas"),
+        ("interrupted", 11.45, 8, "still behind 2.4 s after the fault ended. The next fault"),
     ],
 )
 def test_timeline_reports_recovery_under_load(outcome, behind_s, watched, expected):
@@ -319,7 +320,9 @@ def test_timeline_reports_recovery_under_load(outcome, behind_s, watched, expect
     marks = TrialEvent(name="healed", at_s=9), TrialEvent(name="converged", at_s=19)
     trial = with_faults(fault("cut", 2, 9), marks=marks, recoveries=(recovery,))
     assert expected in draw_timeline(trial, Anomalies()).description
-    assert str(measure_recovery(trial)).startswith("under") == (behind_s < 11.3)
+    assert str(measure_recovery(trial)).startswith("under") == (
+        outcome == "converged" and behind_s < 11.3
+    )
     assert find_moments(trial).get("converged") == (11.5 if outcome == "converged" else None)
 
 

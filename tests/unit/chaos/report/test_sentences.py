@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.findings import Measurement, collect_findings, make_observation
+from chaos.checkers.findings import Measurement, Unknown, collect_findings, make_observation
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
@@ -98,4 +98,12 @@ def test_availability_description_without_measurements() -> None:
 
 def test_missing_count_is_not_reported_as_zero() -> None:
     found = collect_findings([make_observation("It held {held:hint}.", held=None)])
-    assert describe_findings(found) == "It held an unknown number of hints."
+    assert describe_findings(found) == "Not known: held, because the run produced no data for it."
+
+
+def test_only_the_sentence_with_an_unknown_value_is_replaced() -> None:
+    template = "It sent {sent:hint}. They were delivered in {delivery_time_s}."
+    observation = make_observation(template, sent=2, delivery_time_s=Unknown("n1 was silent"))
+    assert describe_findings(collect_findings([observation])) == (
+        "It sent 2 hints. Not known: delivery time, because n1 was silent."
+    )

@@ -19,7 +19,7 @@ def test_blind_and_indeterminate_writes_may_remain_as_siblings() -> None:
     history.ends(late, y, x)
     outcome = _check(history)
     assert outcome.verdict is Verdict.PASS
-    assert (outcome.checked, outcome.numbers["most_siblings"]) == (1, 3)
+    assert (outcome.checked, outcome.numbers["most_siblings_at_the_end"]) == (1, 3)
 
 
 def test_missing_sibling_is_reported() -> None:

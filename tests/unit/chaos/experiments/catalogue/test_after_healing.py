@@ -81,11 +81,8 @@ def test_chart_counts_the_stale_reads_that_the_guarantee_covers() -> None:
 
 def test_table_shows_the_first_two_seconds_separately() -> None:
     trial = trial_for(DEFAULT, stale_s=13.0)
-    experiment = AfterHealing()
-    stored = judge_run(experiment, recording(trial))
-    [shown] = experiment.prepare_for_display(stored, recording(trial)).summary.tables
-    assert stored.summary.tables[0].rows[0][5] == "1/2"
-    assert shown.displayed_rows[0][5] == "0/1"
+    [shown] = judge_run(AfterHealing(), recording(trial)).summary.tables
+    assert shown.rows[0][5] == "0/1"
     assert "0/1 requests failed and 1/1 reads were stale" in shown.periods
 
 

@@ -17,7 +17,7 @@ from chaos.experiments.measurements.tombstones import (
     TOMBSTONES_ARE_COLLECTED,
 )
 from chaos.workloads.scripted_deletes import FINAL_READ
-from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
+from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks, sample
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -124,6 +124,8 @@ def test_tombstone_reaped_while_primary_is_down_fails() -> None:
 def test_tombstones_never_reaped_fail() -> None:
     story = Story()
     story.marks = marks(warm=0.5, healed=10.0, quiet=32.0)
+    assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.INVALID, "not seen"
+    story.history.samples = [sample(69.0)]
     assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.FAIL
 
 

@@ -4,13 +4,10 @@ import pytest
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.experiments.catalogue.frozen_node import (
     MODES,
     RESUMED_NODE_IS_UP,
     FrozenNode,
-    can_read_without_node,
-    can_write_without_node,
 )
 from chaos.report.sentences import describe_findings
 from tests.unit.chaos.checkers.histories import (
@@ -19,7 +16,6 @@ from tests.unit.chaos.checkers.histories import (
     HistoryBuilder,
     fault,
     marks,
-    placed,
 )
 from tests.unit.chaos.experiments.findings import looked, measured, rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -29,7 +25,7 @@ STRICT, _, ALL = MODES
 
 
 def findings_for(
-    *, history: HistoryBuilder | None = None, back_at_s: float | None = 11.0, **metrics: float
+    *, history: HistoryBuilder | None = None, back_at_s: float | None = 11.0
 ) -> Findings:
     """n1 stands still from 2 to 10 s; from `back_at_s` on all take it for up."""
     history = history or HistoryBuilder(mode=STRICT)
@@ -39,7 +35,7 @@ def findings_for(
         "marks": marks(warm=0.5, settled=4.0, healed=10.0, quiet=30.0),
     }
     doubt = {node: {"up": 4.0} for node in ("n2", "n3", "n4", "n5")}
-    history.samples = [looked(1.0, n2=metrics), looked(5.0, **doubt)]
+    history.samples = [looked(1.0), looked(5.0, **doubt)]
     for at_s in (10.5, 11.0, 25.0):
         is_back = back_at_s is not None and at_s >= back_at_s
         history.samples.append(looked(at_s) if is_back else looked(at_s, **doubt))
@@ -67,22 +63,15 @@ def test_first_second_availability_matches_prediction() -> None:
     found = {figure.name: figure for figure in findings_for(history=history).measurements}
     writes = found["writes_answered_in_the_first_second_percent"]
     reads = found["reads_answered_in_the_first_second_percent"]
-    assert (writes.measured, writes.predicted) == (50.0, 50.0)
+    assert (writes.measured, writes.predicted) == (50.0, 100.0)
     assert (reads.measured, reads.predicted) == (100.0, 100.0)
-
-
-def test_successful_write_via_frozen_node_violates_prediction() -> None:
-    history = HistoryBuilder(mode=STRICT)
-    history.write("x", node="n4", at=(2.1, 2.2))
-    figures = findings_for(history=history).measurements
-    assert not all(figure.is_as_predicted for figure in figures)
 
 
 def test_hedged_requests_are_predicted_to_succeed_in_the_first_second() -> None:
     history = HistoryBuilder(mode=ALL)
     history.write("forwarded", node="n4", at=(2.1, 3.1), outcome=INFO)
     history.read(node="n2", at=(2.2, 2.4))
-    reads, writes, *_ = findings_for(history=history, writes_hedged_total=0).measurements
+    reads, writes, *_ = findings_for(history=history).measurements
     assert (reads.predicted, writes.predicted) == (100, 100)
     assert not writes.is_as_predicted
 
@@ -97,26 +86,6 @@ def test_writes_first_seen_after_resume_are_counted() -> None:
     findings = findings_for(history=history)
     assert measured(findings)["writes_without_an_answer"] == 3
     assert measured(findings)["writes_seen_only_afterwards"] == 1
-
-
-@pytest.mark.parametrize(
-    ("mode", "node", "written"),
-    [
-        (STRICT, "n2", True),
-        (STRICT, "n4", False),
-        (ALL, "n2", True),
-        (ConsistencyMode(r=3, w=3, sloppy=False), "n2", False),
-    ],
-)
-def test_write_needs_live_coordinator_and_quorum(
-    mode: ConsistencyMode, node: str, written: bool
-) -> None:
-    assert can_write_without_node(FROZEN, placed("k"), mode, node) is written
-
-
-def test_read_needs_quorum_without_frozen_node() -> None:
-    assert can_read_without_node(FROZEN, placed("k"), STRICT)
-    assert not can_read_without_node(FROZEN, placed("k"), ALL)
 
 
 def test_time_to_rejoin_is_reported_as_an_upper_bound() -> None:

@@ -57,7 +57,8 @@ def test_token_bucket_fails_after_a_long_outage():
 @pytest.mark.violates("sick_node.TAIL_LATENCY_IS_BOUNDED")
 def test_sick_node_fails_if_requests_fail_or_are_slow():
     check, dead = sick_node.compare_with_dead_node, with_reads()
-    assert verdicts(check, with_reads(), dead) == [PASS, PASS, FAIL, SKIPPED]  # no Redis requests
+    assert verdicts(check, with_reads(), dead) == [PASS, PASS, SKIPPED, SKIPPED]  # no Redis
+    assert verdicts(check, with_reads(), with_reads(fails_until_s=20))[:2] == [PASS, INVALID]
     assert verdicts(check, with_reads(fails_until_s=7), dead)[:2] == [FAIL, PASS]
     assert verdicts(check, with_reads(took_s=0.03), dead)[:2] == [PASS, FAIL]
 
@@ -125,7 +126,8 @@ def test_old_disk_rule_is_skipped_if_no_peer_could_detect_the_disk():
 def test_sick_node_reports_neither_an_assumed_detection_nor_a_missing_latency():
     trials = with_reads(fails_until_s=20), with_reads()
     text = describe_findings(sick_node.compare_with_dead_node(trials))
-    assert "From 5 s into the fault, the p99 of successful requests was -," in text
+    assert "Not known: p99, because" in text
+    assert "detect" not in text
 
 
 def test_read_repair_reports_no_count_that_it_lacks():

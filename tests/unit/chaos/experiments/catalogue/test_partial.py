@@ -41,7 +41,7 @@ def findings_for(*, equal: bool = True, asked: str = "n1") -> Findings:
 def test_convergence_through_other_nodes_passes() -> None:
     findings = findings_for()
     assert rule(findings, REPLICAS_CONVERGE_DURING_CUT).verdict is Verdict.PASS
-    assert observed(findings, "equal_s", "hints_delivered_meanwhile") == [(1.5, 10)]
+    assert observed(findings, "time_to_converge_s", "hints_delivered_meanwhile") == [(1.5, 10)]
 
 
 @pytest.mark.violates("partial.REPLICAS_CONVERGE_DURING_CUT")

@@ -53,7 +53,7 @@ def test_findings_summarize_faults_and_requests() -> None:
     findings = Soak().conclude(recording(trial(answered=98, refused=2)))
     names = "kinds", "answered_percent", "requests", "stale_percent"
     assert observed(findings, *names) == [({"kill": 1, "cut": 1}, 98, 100, 0)]
-    assert observed(findings, "equal_s") == [(2.0,)]
+    assert observed(findings, "time_to_converge_s") == [(2.0,)]
     broken, _, asked = findings.tables
     assert rows(broken) == [
         ("made up", 10, 24, "kill", "kill of n1"),

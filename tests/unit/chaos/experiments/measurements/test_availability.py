@@ -3,19 +3,21 @@
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Availability
+from chaos.checkers.findings import Availability, Proportion
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.predictions.availability import reachability_with_cuts
-from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Outcome, Trial
+from chaos.checkers.recordings.modes import CONSISTENT, ConsistencyMode
+from chaos.checkers.recordings.recording import OVERFULL, Action, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S
-from chaos.checkers.support.arrivals import OVERFULL
 from chaos.experiments.measurements.availability import (
     check_all_sides_had_requests,
+    check_predicted_availability,
     latency_quantile_ms,
     measure_availability,
 )
+from chaos.experiments.measurements.impact import measure_impact
 from chaos.report.times import percent_answered
+from chaos.report.words import count_failures
 from tests.unit.chaos.checkers.histories import HistoryBuilder, is_unknown_for
 from tests.unit.chaos.experiments.recordings import Cut
 
@@ -166,3 +168,24 @@ def test_missing_placements_are_invalid() -> None:
     outcome = everywhere(msgspec.structs.replace(trial, head=head))
     assert outcome.verdict is Verdict.INVALID
     assert is_unknown_for(outcome, "2")
+
+
+def test_chart_and_table_count_the_same_requests_in_every_mode() -> None:
+    """A slow request of any mode ends the period "during the fault" early, for all modes."""
+    cut = Cut(mode=STRICT)
+    cut.asks("A", GET, [*KNOWN, 19.0], answered=False)
+    cut.asks("A", GET, [12.1], answered=False, error=OVERFULL)
+    cut.mode = CONSISTENT
+    cut.asks("B", GET, KNOWN)
+    cut.asks("B", GET, [18.5], took_s=2.0)
+    cut.operations[-11:] = [msgspec.structs.replace(op, bucket="c") for op in cut.operations[-11:]]
+    trial = cut.trial()
+    trial = msgspec.structs.replace(
+        trial, head=msgspec.structs.replace(trial.head, modes=(STRICT, CONSISTENT))
+    )
+    findings = check_predicted_availability([trial])
+    chart = {row.mode: count_failures(row.headline_count) for row in findings.availability}
+    table = {row.mode: row.during.failed for row in measure_impact(trial)}
+    assert chart == table
+    assert chart == {STRICT.name: Proportion(10, 10), CONSISTENT.name: Proportion(0, 10)}
+    assert [outcome.verdict for outcome in findings.rules] == [Verdict.PASS]

@@ -12,7 +12,7 @@ from chaos.experiments.measurements.moves import (
     measure_requests_by_phase,
     split_into_phases,
 )
-from tests.unit.chaos.checkers.histories import marks
+from tests.unit.chaos.checkers.histories import marks, sample
 from tests.unit.chaos.experiments.findings import observed
 from tests.unit.chaos.experiments.recordings import Cut
 
@@ -25,7 +25,12 @@ def trial(*, fails_at_s=11.0, has_moved=True, digest="1"):
     made = cut.trial()
     moments = marks(ordered=13.0, **({"moved": 25.0} if has_moved else {}))
     held = ReplicaState(node="n6", bucket="b", key="k", primary=True, digest=digest)
-    return replace(made, head=replace(made.head, marks=moments, duration_s=30.0), final=(held,))
+    return replace(
+        made,
+        head=replace(made.head, marks=moments, duration_s=30.0),
+        final=(held,),
+        samples=(sample(29.0),),
+    )
 
 
 def test_requests_are_counted_by_phase():

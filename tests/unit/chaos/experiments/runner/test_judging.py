@@ -13,9 +13,9 @@ from chaos.checkers.findings import (
     make_observation,
 )
 from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, verdict_of_run
-from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
+from chaos.checkers.recordings.recording import LATE, OVERFULL, Outcome, Recording, Trial
 from chaos.checkers.rules import health, lost_writes
-from chaos.checkers.support.arrivals import LATE_S_MAX, OVERFULL
+from chaos.checkers.support.arrivals import LATE_S_MAX
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner.judging import (
     MEASUREMENTS_MATCH_PREDICTIONS,
@@ -29,6 +29,7 @@ from chaos.experiments.runner.judging import (
 )
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan
+from chaos.report.words import make_headline
 from tests.unit.chaos.checkers.histories import (
     LWW,
     HistoryBuilder,
@@ -237,7 +238,6 @@ def test_matching_predictions_are_counted() -> None:
     ("figures", "rows"),
     [
         ([figure(96.9)], [row(40.0)]),
-        ([figure(None)], [row(40.0)]),
         ([figure(100.0)], [row(43.1)]),
     ],
 )
@@ -247,6 +247,36 @@ def test_missed_prediction_fails_run(figures: list[Measurement], rows: list[Avai
     outcome = of_rule(judgement, MEASUREMENTS_MATCH_PREDICTIONS)
     assert (len(outcome.breaches), outcome.checked) == (1, 2)
     assert judgement.verdict is FAIL
+
+
+def test_prediction_without_a_measurement_is_inconclusive() -> None:
+    judgement = judged(healthy(), figures=[figure(None)])
+    assert judgement.verdict is INVALID
+    assert "could not be measured" in make_headline(judgement)
+
+
+# Busy machines
+
+BUSY = {"load_average": 23.0, "cores": 2}
+
+
+def test_missed_prediction_on_a_busy_machine_is_inconclusive_and_has_a_remedy() -> None:
+    judgement = judged(healthy(**BUSY), figures=[figure(50.0)])
+    assert judgement.verdict is INVALID
+    headline = make_headline(judgement)
+    assert headline.startswith("Inconclusive: the machine was too busy (load average 23 on 2")
+    assert "stop other programs" in headline
+
+
+def test_busy_machine_does_not_excuse_a_lost_write() -> None:
+    assert judged(losing(**BUSY)).verdict is FAIL
+
+
+def test_headline_of_an_aborted_trial_names_the_failed_step() -> None:
+    trial = msgspec.structs.replace(healthy(lab_error="failed to preload key k1"), final=())
+    headline = make_headline(judged(trial))
+    assert headline.startswith("Inconclusive: failed to preload key k1.")
+    assert "“" not in headline, "the unverified invariants are only counted"
 
 
 # Arrivals
