@@ -92,6 +92,8 @@ def test_documented_file_gives_the_results_of_cap(tmp_path, monkeypatch):
         simulate(tmp_path / kind, "run", name)[0] for kind, name in (("a", "cap"), ("b", str(file)))
     ]
     built_in, copy = (json.loads((run / "summary.json").read_text())["findings"] for run in runs)
+    for row in (*built_in["impact"], *copy["impact"]):
+        del row["mode"]  # `cap` has its own names for the modes
     assert copy["impact"] == built_in["impact"]
     assert any(row["during"]["lost"]["affected"] for row in copy["impact"])
     assert all(row["convergence"]["outcome"] == "converged" for row in copy["impact"])

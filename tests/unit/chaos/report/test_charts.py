@@ -1,5 +1,6 @@
 """Content and layout of the report's charts."""
 
+import math
 import random
 from collections.abc import Iterable, Iterator
 from itertools import combinations
@@ -18,6 +19,7 @@ from chaos.checkers.findings import (
     StalenessPoint,
 )
 from chaos.checkers.recordings.recording import (
+    ClusterSample,
     RecordedFault,
     Recovery,
     RecoveryOutcome,
@@ -371,3 +373,16 @@ def test_cell_lightness_increases_with_availability() -> None:
     colours = (ANSWERED(percent / 100)[:3] for percent in range(0, 101, 5))
     lightness = [0.2126 * red + 0.7152 * green + 0.0722 * blue for red, green, blue in colours]
     assert lightness == sorted(lightness)
+
+
+def test_hint_curve_has_a_gap_where_a_node_did_not_respond():
+    states = {"n1": "serving", "n2": "serving"}
+    held = {"n1": {"hints_held": 7.0}, "n2": {"hints_held": 0.0}}
+    samples = (
+        ClusterSample(at_s=1, nodes=held, states=states),
+        ClusterSample(at_s=2, nodes={"n2": held["n2"]}, states=states),
+    )
+    chart = draw_timeline(Trial(head=with_faults().head, samples=samples), Anomalies())
+    [curve] = [line for axes in chart.figure.axes for line in axes.lines if 7 in line.get_ydata()]
+    assert math.isnan(curve.get_ydata()[1])
+    assert "gap where a running node did not respond" in chart.description
