@@ -35,7 +35,7 @@ async def test_conflicts_are_found_from_the_overview_and_resolved(tab, client):
             await orders.put(key, body, content_type=TEXT, context=context, w="all")
     held = asyncio.Queue()
     await page.route(re.compile("bulk/range.*continuation"), held.put_nowait, times=1)
-    await tab.open("keys")
+    await tab.open("overview")
     await page.locator("a[href='#keys/conflicts']").click()
     await tab.click("orders")
     await asyncio.wait_for(held.get(), WAIT_MS / 1000)

@@ -3,7 +3,7 @@
 
 import { whileShown } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
-import { listed, many } from "../lib/format.js";
+import { duration, listed, many } from "../lib/format.js";
 import { readJson } from "../lib/http.js";
 import { bucketLabel, bucketPath, encode, fromBase64 } from "../lib/names.js";
 import { heading, prose, sign } from "../lib/widgets.js";
@@ -69,6 +69,7 @@ async function readPage(mine, signal) {
     mine.lastKey = row.key;
   }
   Object.assign(mine, { continuation: page.continuation, isDone: !page.continuation });
+  mine.readMs = Date.now();
   redraw();
 }
 
@@ -124,7 +125,7 @@ function title({ conflicts, unread, isDone, prefix, silent }) {
   return `${isComplete ? "Found" : "Found at least"} ${many(conflicts, "conflict")}`;
 }
 
-function progress({ checked, unread, conflicts, isDone, lastKey, prefix }, isRunning) {
+function progress({ checked, unread, conflicts, isDone, lastKey, readMs, prefix }, isRunning) {
   return [
     isRunning && sign("changing", "Searching… "),
     `Checked ${isDone && !unread && checked > 1 ? "all " : ""}${many(checked, "key")}`,
@@ -133,5 +134,6 @@ function progress({ checked, unread, conflicts, isDone, lastKey, prefix }, isRun
     checked > 0 && !conflicts ? ", and found no siblings. " : ". ",
     unread > 0 && sign("warn", `${many(unread, "key")} could not be checked. `),
     !isDone && !isRunning && "The remaining keys have not been checked.",
+    isDone && `The search ended ${duration(Date.now() - readMs)} ago.`,
   ];
 }

@@ -75,7 +75,9 @@ export function editor(given) {
       isConflict
         ? heading(
             isEarlier ? "Earlier siblings" : "Siblings",
-            "• marks lines that are not in every sibling",
+            values.every((value) => value.is_whole)
+              ? "• marks lines that are not in every sibling"
+              : "• marks differences, but only in the parts shown",
           )
         : heading(isEarlier ? "Earlier value" : "Value"),
       h(

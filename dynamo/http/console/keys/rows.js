@@ -8,6 +8,8 @@ import { columns, keyLink, prose, sign } from "../lib/widgets.js";
 import { KIND_NAMES } from "./datatype.js";
 import { readReport, unexpired } from "./values.js";
 
+const utf8 = new TextEncoder();
+
 /** Read keys to get their facts. A key that could not be read has the reason in `failure`. */
 export async function readFacts(bucket, names, query = "") {
   if (!names.length) return [];
@@ -35,7 +37,7 @@ export function factsOf({ error, explanation, primaries, values = [] }) {
     deleted,
     content_type,
     expiresAtMs: ttl_s && Date.now() + 1000 * ttl_s,
-    size_bytes: value_base64 ? atob(value_base64).length : new Blob([value ?? ""]).size,
+    size_bytes: value_base64 ? atob(value_base64).length : utf8.encode(value).length,
     text: content_type === "application/riak_summary" && value,
   });
   return factsOfValues(values.map(summary));

@@ -51,11 +51,9 @@ export function nodeState({ node, opinion, state }, verdict) {
   return state !== "member" && sign("changing", state);
 }
 
-/** A note listing the nodes missing from a report, except those already `named` on the page. */
-export function without(silent, named = []) {
-  const others = silent.filter((node) => !named.includes(node));
-  return others.length > 0 && h("p.note", `Excludes ${listed(others)}, which did not respond.`);
-}
+/** A note listing the nodes missing from a report. */
+export const without = (silent) =>
+  silent.length > 0 && h("p.note", `Excludes ${listed(silent)}, which did not respond.`);
 
 export function columns(texts, numbers = []) {
   const cells = (selector, names) => names.map((name) => h(selector, { scope: "col" }, name));
