@@ -1,7 +1,5 @@
 """The console's writes replace only what the page shows, and change only what the user edited."""
 
-import re
-
 import pytest
 from msgspec import Raw
 from playwright.async_api import expect
@@ -82,7 +80,7 @@ async def test_write_during_an_edit_survives_in_a_bucket_without_siblings(tab, c
         await tab.click(button)
         await tab.click(action)
         await tab.shows("was rejected", "dialog")
-        await tab.shows(re.compile("click Refresh|Read the key again"), "dialog")
+        await tab.shows("click Refresh", "dialog")
         await tab.click("Close")
         assert (await bucket.get("k")).value.body == b"rice"
         await tab.shows("rice", ".newer")

@@ -5,7 +5,7 @@ import { asHeader } from "./names.js";
 const ROOT = new URL("../..", import.meta.url).href.slice(0, -1);
 const TIMEOUT_MS = 25_000;
 
-/** The node's responses to a failed condition have only Riak's status phrase. */
+/** For a failed condition, the node gives either no remedy or one for programs. */
 const CONDITION_CODES = ["modified", "condition-failed"];
 const CONDITION_FAILED =
   "The key is no longer as this page shows it, or that version cannot be reached. Close this dialog, click Refresh, and review the key.";
@@ -73,10 +73,10 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
   const stated = headers.get("X-Dynamo-Definite");
   const definite = stated ? stated === "true" : status < 500;
   const code = headers.get("X-Dynamo-Error");
-  const explanation = headers.get("X-Dynamo-Explanation") ?? "";
-  const body = (await response.text()).replace(explanation, "").trim().slice(0, 500);
-  const text = body.startsWith("<") ? "" : body;
-  const detail = text || (CONDITION_CODES.includes(code) ? CONDITION_FAILED : statusText);
+  const given = headers.get("X-Dynamo-Explanation") ?? "";
+  const explanation = CONDITION_CODES.includes(code) ? CONDITION_FAILED : given;
+  const text = (await response.text()).replace(explanation, "").trim().slice(0, 500);
+  const detail = !text || text.startsWith("<") ? statusText : text;
   const reason = explanation ? `${explanation} (${detail})` : detail;
   const isFromStandIns = headers.get("X-Dynamo-Primaries") === "0";
   const failure = new Failure(`${status}: ${reason}`, status, definite);
