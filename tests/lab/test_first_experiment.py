@@ -16,6 +16,7 @@ from chaos.checkers.recordings.recording import Outcome, load_recording
 from chaos.cli import main
 from chaos.experiments.catalogue.cap import MINORITY_FAILS, CapTradeOff
 from chaos.experiments.measurements.impact import measure_impact
+from chaos.experiments.runner import real_run, simulated_run
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.recovery import RecoveryObserver
 from dynamo.client.buckets import BucketClient
@@ -103,6 +104,17 @@ def test_slow_preload_and_slow_replica_reads_still_give_a_result(tmp_path, monke
     for text in (screen, path.with_name("report.html").read_text()):
         assert "The time to converge is not known, because the lab could not read" in text
         assert "did not converge" not in text
+
+
+def test_reduced_load_for_a_busy_machine_still_shows_the_trade_off(tmp_path, monkeypatch):
+    monkeypatch.setattr("chaos.experiments.catalogue.cap._PARTITION_S", 10)
+    monkeypatch.setattr(real_run, "read_machine_load", lambda: (23.0, 2))
+    monkeypatch.setattr(simulated_run, "perform_trial", real_run._perform_on_this_machine)
+    result = json.loads(simulate(tmp_path, status=0).read_text())
+    assert "load average 23 on 2 cores" in result["caveat"]
+    assert "only 25% of its usual load" in result["caveat"]
+    assert re.search(r"served all (9|10)\d requests, but", result["summary"]["conclusion"])
+    assert "requests failed on the minority side" in result["summary"]["conclusion"]
 
 
 def test_load_has_no_loss_stale_read_or_rejection_without_the_partition(tmp_path, monkeypatch):

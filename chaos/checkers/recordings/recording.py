@@ -377,6 +377,7 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
         settings: the nodes' settings that differ from the store's defaults.
         figures: further numbers that the lab or the experiment measured, by name.
         load_average: that of the machine's `cores` in the trial's last minute; 0 if not known.
+        load_share: the share of the planned load that the lab sent, because the machine was busy.
     """
 
     name: str
@@ -403,6 +404,7 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
     figures: Mapping[str, float] = {}
     load_average: float = 0.0
     cores: int = 1
+    load_share: float = 1.0
 
     def event_time_s(self, name: str) -> float | None:
         """The time of the last `TrialEvent` with this name; None if there is none."""

@@ -12,10 +12,15 @@ _LOAD_PER_CORE_MAX: Final = 5.0
 """A trial alone stays well below this load average, even on two cores."""
 
 
+def is_too_busy(load_average: float, cores: int) -> bool:
+    """Whether other programs leave too little CPU time for a trial's deadlines."""
+    return load_average > _LOAD_PER_CORE_MAX * cores
+
+
 def describe_busy_machine(trial: Trial) -> str:
     """A clause that says how busy the machine was; "" if it was not too busy."""
     head = trial.head
-    if head.load_average <= _LOAD_PER_CORE_MAX * head.cores:
+    if not is_too_busy(head.load_average, head.cores):
         return ""
     cores = pluralize(head.cores, "core")
     return f"the machine was too busy (load average {head.load_average:.0f} on {cores})"

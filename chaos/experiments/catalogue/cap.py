@@ -194,4 +194,5 @@ def plan_partition(
         faults=(schedule_after_detection(split, _PARTITION_S),),
         after_s=_AFTER_S,
         light_sampling=True,
+        busy_load_share=0.25,
     )

@@ -118,6 +118,8 @@ def _describe_caveats(experiment: Experiment, recording: Recording) -> Iterator[
     busy = next(filter(None, map(describe_busy_machine, trials)), "")
     if busy:
         yield f"Requests may have timed out because {busy}."
+    if (share := min((trial.head.load_share for trial in trials), default=1.0)) < 1:
+        yield f"To keep up, the lab sent only {share:.0%} of its usual load."
     if not recording.run.simulated and (
         busy or unknown or any(map(describe_load_deviation, trials))
     ):

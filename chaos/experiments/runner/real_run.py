@@ -35,6 +35,7 @@ from chaos.checkers.recordings.recording import (
     save_run,
     save_trial,
 )
+from chaos.checkers.support.blind_spots import is_too_busy
 from chaos.clusters.local.packages import require_packages
 from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.probes import run_probes
@@ -133,26 +134,37 @@ async def run(
         progress.begin(plan)
         if plan is not full_plan:
             progress.print_line(f"reducing the load to fit {pluralize(cores, 'CPU core')}")
-        with freeze_heap():
-            trial = await perform_trial(order, plan, opener, progress)
+        trial = await _perform_on_this_machine(order, plan, opener, progress)
         if reason := spoiled(trial):
             progress.print_line(f"repeating the trial: {reason}")
             shutil.rmtree(order.directory / plan.name)
-            with freeze_heap():
-                trial = await perform_trial(order, plan, opener, progress)
+            trial = await _perform_on_this_machine(order, plan, opener, progress)
             trial = replace(trial, head=replace(trial.head, repeated=reason))
-        trial = _add_machine_load(trial)
         save_trial(order.directory, trial)
         trials.append(trial)
     return Recording(run=head, trials=tuple(trials))
 
 
-def _add_machine_load(trial: Trial) -> Trial:
+async def _perform_on_this_machine(
+    order: RunRequest, plan: TrialPlan, opener: StoreOpener, progress: Progress
+) -> Trial:
+    """Perform a trial, with less load if the machine is busy, and record how busy it was."""
+    share = plan.busy_load_share if is_too_busy(*read_machine_load()) else 1.0
+    if share < 1:
+        progress.print_line(f"reducing the load to {share:.0%}, because the machine is busy")
+        plan = plan.scale_load(share)
+    with freeze_heap():
+        trial = await perform_trial(order, plan, opener, progress)
+    load_average, cores = read_machine_load()
+    head = replace(trial.head, load_average=load_average, cores=cores, load_share=share)
+    return replace(trial, head=head)
+
+
+def read_machine_load() -> tuple[float, int]:
+    """The load average, and the cores of the whole machine, even in a container with fewer."""
     with suppress(AttributeError, OSError):  # Windows has no load average
-        # The load average covers the whole machine, even if a container may use fewer cores.
-        head = replace(trial.head, load_average=os.getloadavg()[0], cores=os.cpu_count() or 1)
-        return replace(trial, head=head)
-    return trial
+        return os.getloadavg()[0], os.cpu_count() or 1
+    return 0.0, 1
 
 
 def save_run_metadata(

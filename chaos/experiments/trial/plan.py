@@ -133,6 +133,7 @@ class TrialPlan:
         samples_replicas: whether replicas are compared under load, for the samples and the time to
             converge. The final check always compares them.
         full_load_cores: the CPU cores that real nodes need for the whole load; see `fit_to_cores`.
+        busy_load_share: the share of the load that is sent if the machine is too busy.
         latency_spikes: simulated links have random latency spikes in addition to the faults.
         parameters: further values that the experiment or the store under test reads.
     """
@@ -164,6 +165,7 @@ class TrialPlan:
     light_sampling: bool = False
     samples_replicas: bool = True
     full_load_cores: int = 1
+    busy_load_share: float = 1.0
     latency_spikes: bool = True
     parameters: Mapping[str, object] = field(default_factory=dict)
 
@@ -202,10 +204,12 @@ class TrialPlan:
         """This plan, with proportionally lower rates if there are fewer than `full_load_cores`."""
         if cores >= self.full_load_cores:
             return self
-        load = [
-            replace(spec, rate_hz=spec.rate_hz * cores / self.full_load_cores) for spec in self.load
-        ]
-        return replace(self, load=load, full_load_cores=cores)
+        return replace(self.scale_load(cores / self.full_load_cores), full_load_cores=cores)
+
+    def scale_load(self, share: float) -> "TrialPlan":
+        """This plan, with every request rate multiplied by `share`."""
+        load = [replace(spec, rate_hz=spec.rate_hz * share) for spec in self.load]
+        return replace(self, load=load)
 
 
 def clients_for_sides(
