@@ -85,6 +85,8 @@ class Api:
         cluster_name: as in the settings.
         tls: returns the TLS context for the `Listener` of each front end; None without TLS.
         random_bits: the node's source of randomness.
+        why_not_serving: why the node rejects requests for data; "" if it accepts them.
+        wall_ms: the node's wall clock.
         cluster_ms: the cluster time, against which expiry and deadlines are checked.
         stopwatch_s: the node's precise clock, for latencies.
     """
@@ -112,6 +114,8 @@ class Api:
         self.cluster_name = node.cluster.name
         self.tls = (lambda: certificates.contexts.for_clients) if certificates else None
         self.random_bits = node.rng.getrandbits
+        self.why_not_serving = node.why_not_serving
+        self.wall_ms = node.wall_ms
         self.cluster_ms = node.cluster_ms
         self.stopwatch_s = node.stopwatch_s
         self.work_budget = node.ctx.work_budget
@@ -163,11 +167,6 @@ class Api:
         self._tick_timer: asyncio.TimerHandle | None = None
 
     @property
-    def is_serving(self) -> bool:
-        """Whether the node accepts requests for data."""
-        return self._node.is_serving
-
-    @property
     def epoch(self) -> int:
         """The epoch of the node's placement."""
         return self._node.view.ring.epoch
@@ -176,10 +175,6 @@ class Api:
     def level(self) -> int:
         """The cluster's feature level, as this node knows it."""
         return self._node.view.level
-
-    def wall_ms(self) -> int:
-        """The node's wall clock."""
-        return self._node.wall_ms()
 
     def count_server_error(self) -> None:
         """Count a request that failed through no fault of its client."""

@@ -128,9 +128,7 @@ class ClientSource:
         self._verified = credentials
         return "user", credentials.user
 
-    def is_waiting_after_read(self, read_s: float) -> bool:
-        """See `RequestSource`."""
-        return is_overwrite_wanted_after_read(self, read_s)
+    is_waiting_after_read = is_overwrite_wanted_after_read
 
     def verified_user(self) -> str:
         """The user if the password is known to be correct; else the empty string."""

@@ -17,7 +17,6 @@ from dynamo.api.fairness.workloads import (
     WorkloadName,
     describe_workload,
 )
-from dynamo.core.ids import Key
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
@@ -40,8 +39,9 @@ class HttpAdmission:
         rejected_count: the requests that were rejected.
     """
 
-    def __init__(self, api: Api) -> None:
+    def __init__(self, api: Api, router: Router) -> None:
         self._api = api
+        self._router = router
         self._limits = api.admission
         self._scheduler = api.gate.scheduler
         self._objects = api.objects
@@ -82,9 +82,7 @@ class HttpAdmission:
             ),
         )
 
-    def admit_or_reply(
-        self, router: Router, request: HttpRequest, client: ClientSource
-    ) -> HttpReply | None:
+    def admit_or_reply(self, request: HttpRequest, client: ClientSource) -> HttpReply | None:
         """Admit a request and return None, or return the reply that ends it at once.
 
         That reply answers a CORS preflight, or rejects the request for overload. An admitted
@@ -92,15 +90,16 @@ class HttpAdmission:
         """
         method = request.method
         if method == "OPTIONS" and (
-            reply := router.cors.preflight_reply(
+            reply := self._router.cors.preflight_reply(
                 method, request.headers.get("Origin"), request.raw_path
             )
         ):
             self._requests += 1
             return reply
-        path, query = split_query(request.raw_path)
-        found = router.paths.resolve(path)
-        request.resolved = found, query
+        path = request.raw_path
+        if "?" in path or "#" in path:
+            path, request.query = split_query(path)
+        found = request.resolved = self._router.paths.resolve(path)
         route = found[0].get(method) if found else None
         seats = 0
         if found is None or route is None or route.kind is OPERATOR:
@@ -110,13 +109,13 @@ class HttpAdmission:
             kind = route.kind
             if kind is SMALL:
                 size_bytes = request.content_length or 0
-                if route.takes_body and not request.content.is_eof():
+                if route.takes_body and not request.content.is_whole:
                     # A slow client must not hold seats, so they are taken after the upload.
                     request.on_body = partial(self._wait_after_upload, client)
                     size_bytes = size_bytes or SEPARATE_WORKLOAD_BYTES_MIN
                 else:
                     if not route.takes_body:
-                        key = Key(target.bucket_type, target.bucket, target.key)
+                        key = (target.bucket_type, target.bucket, target.key)
                         size_bytes = self._objects.expected_size_bytes(key)
                     seats = 1 + size_bytes // SEAT_BYTES
                 if size_bytes >= SEPARATE_WORKLOAD_BYTES_MIN:
@@ -136,9 +135,9 @@ class HttpAdmission:
     def time_left_s(self, request: HttpRequest) -> float:
         """The time until a request's timeout or deadline. Its handler reports invalid ones."""
         left_s = self._api.config.request_timeout_s
-        if query := request.resolved[1]:
+        if request.query:
             with suppress(BadRequest):
-                if (timeout_ms := parse_parameters(query).timeout_ms) is not None:
+                if (timeout_ms := parse_parameters(request.query).timeout_ms) is not None:
                     left_s = timeout_ms / 1000
         if request.deadline_text is not None:
             with suppress(ValueError, OverflowError):

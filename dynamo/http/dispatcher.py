@@ -1,15 +1,16 @@
 """What happens to every request: admission, handler, errors, limits.
 
 A connection reads a `HttpRequest`, calls `admit_or_reply` and `call_handler`, awaits `await_reply`,
-and sends what that returns. If the handler returns a single key request, the connection starts it
+and sends what that returns. If the handler's work is a single key request, the connection starts it
 without a task, and calls `render_finished_request` when it ends.
 """
 
 import logging
 from collections.abc import Awaitable, Sequence
-from functools import partial
+from typing import Any
 
 from dynamo.api.api import Api
+from dynamo.api.keys import KeyRequest
 from dynamo.api.readiness import FrontEnd
 from dynamo.core.sizes import DIRECT_RESPONSE_BYTES_MAX, UNCHARGED_BYTES_MAX
 from dynamo.core.support.deadline_headers import CLOCK_HEADER
@@ -71,7 +72,6 @@ class Dispatcher:
         """
         self.admission = api.admission
         self.gate = api.gate
-        self.http_admission = HttpAdmission(api)
         self.freezes = api.freezes
         self.new_client_source = api.new_client_source
         self.has_logins = api.logins.checks_anonymous
@@ -79,9 +79,12 @@ class Dispatcher:
         self._refused_count = 0
         self._failures = 0
         self._late_writes = 0
+        self._router = Router(api)
+        self.http_admission = HttpAdmission(api, self._router)
+        self.admit_or_reply = self.http_admission.admit_or_reply
+        self.call_handler = self._router.reply
         self.metrics: Sequence[Metric] = (*self._own_metrics(), *server_metrics)
-        self._router = Router(api, self.metrics)
-        self.admit_or_reply = partial(self.http_admission.admit_or_reply, self._router)
+        api.admin.statistics.add(self.metrics)
         self.cors = self._router.cors
         self.watches = self._router.watches
         self._compressor = Compressor()
@@ -120,27 +123,19 @@ class Dispatcher:
 
     # -- answers ---------------------------------------------------------------------------------
 
-    def call_handler(self, request: HttpRequest) -> Awaitable[HttpReply | StreamedReply]:
-        """Call the handler of a request that was admitted."""
-        try:
-            return self._router.reply(request)
-        except Exception as error:
-            return as_awaitable(self._failure_reply(request, error))
-
     def render_finished_request(
-        self, request: HttpRequest, ended: PendingReply
+        self, request: HttpRequest, ended: PendingReply, key_request: KeyRequest[Any]
     ) -> HttpReply | Awaitable[HttpReply]:
         """Render the result of a finished single-key read or write.
 
         Returns a small reply directly; otherwise an awaitable that must be passed to `await_reply`.
         """
-        key_request = ended.key_request
         if key_request.size_bytes > DIRECT_RESPONSE_BYTES_MAX or key_request.return_state:
             return ended
         try:
             reply = ended.render(key_request.result())
         except Exception as error:
-            reply = self._failure_reply(request, error)
+            reply = self.failure_reply(request, error)
         if len(reply.body) > DIRECT_RESPONSE_BYTES_MAX:
             return as_awaitable(reply)
         if reply.status >= 400:
@@ -161,7 +156,8 @@ class Dispatcher:
         if reply.status != ErrorCode.NOT_IMPLEMENTED.status and not _is_poll(request, reply):
             self._api.count_server_error()
 
-    def _failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
+    def failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
+        """The answer to a request whose handler has raised `error`."""
         if isinstance(error, QuorumError):
             request.has_missed_quorum = True
             self._router.explain(request, error)
@@ -194,7 +190,7 @@ class Dispatcher:
                 reply = await preparing
                 takes_gzip = False
         except Exception as error:
-            reply = self._failure_reply(request, error)
+            reply = self.failure_reply(request, error)
         if type(reply) is HttpReply and reply.status >= 400:
             reply = self._finish_error(request, reply)
         if takes_gzip:

@@ -10,6 +10,8 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import (
     AccessRefused,
@@ -99,7 +101,7 @@ def reply_for_error(error: DynamoError, method: str) -> HttpReply:
     """The answer to a request that ended with `error`."""
     reply = _render_error(error, method)
     if isinstance(error, RequestError) and error.explanation:
-        return reply._replace(head=reply.head + explanation_line(error.explanation))
+        return reply.with_lines(explanation_line(error.explanation))
     return reply
 
 
@@ -133,17 +135,17 @@ def _render_error(error: DynamoError, method: str) -> HttpReply:
         if error.is_consistent:  # the client may have sent no condition, so give it the reason
             refusal = text_reply(refusal.status, message)
         if error.receipt:
-            refusal = refusal._replace(head=refusal.head + receipt_line(error.receipt))
+            refusal = refusal.with_lines(receipt_line(error.receipt))
         return with_stand_in_header(refusal, error.is_from_stand_ins)
     reply = coded_reply(_code_of(error), message)
     if isinstance(error, NotPresent):
         return with_stand_in_header(reply, error.is_from_stand_ins)
     if isinstance(error, QuorumTooLarge):
-        return reply._replace(head=_QUORUM_TOO_LARGE_HEADERS.get(method, ""))
+        return replace(reply, head=_QUORUM_TOO_LARGE_HEADERS.get(method, ""))
     if isinstance(error, BadRequest) and reply.status < 500:
         return reply
     if type(error) is QuorumError and error.what in _HTML_QUORUM_ERRORS and method == "DELETE":
-        reply = reply._replace(head=HTML)
+        reply = replace(reply, head=HTML)
     return with_retry_headers(method, reply, error)
 
 
@@ -158,7 +160,7 @@ def rejected_attempt_reply(error: AttemptRejected, now_ms: int, *, definite: boo
     if error.receipt:
         head += receipt_line(error.receipt)
     message = f"attempt rejected: {error}\n{remedy}\n"
-    return coded_reply(ErrorCode.ATTEMPT_REJECTED, message)._replace(head=head)
+    return replace(coded_reply(ErrorCode.ATTEMPT_REJECTED, message), head=head)
 
 
 def _access_refused(error: AccessRefused) -> HttpReply:
@@ -177,7 +179,7 @@ def _access_refused(error: AccessRefused) -> HttpReply:
 
 def without_auth_challenge(reply: HttpReply) -> HttpReply:
     """A 401 without `WWW-Authenticate`, so that the browser shows no login dialog of its own."""
-    return reply._replace(head=reply.head.replace(_CHALLENGE, ""))
+    return replace(reply, head=reply.head.replace(_CHALLENGE, ""))
 
 
 def with_retry_headers(method: str, reply: HttpReply, error: DynamoError | None) -> HttpReply:
@@ -194,7 +196,7 @@ def with_retry_headers(method: str, reply: HttpReply, error: DynamoError | None)
             body += _unknown_outcome_text(acks)
     if error is not None and error.receipt:
         head += receipt_line(error.receipt)
-    return reply._replace(head=head, body=body)
+    return replace(reply, head=head, body=body)
 
 
 def _unknown_outcome_text(acks: int) -> bytes:

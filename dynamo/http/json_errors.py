@@ -7,6 +7,7 @@ the finished response gives all these errors one format, and keeps their statuse
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from dynamo.core.support.error_codes import EXPLANATION_HEADER, ErrorCode
 from dynamo.http.failures import WRITING
@@ -52,7 +53,7 @@ def as_json_error(reply: HttpReply, method: str) -> HttpReply:
     """Convert an error in plain text or HTML to JSON."""
     head = JSON + reply.head.replace(PLAIN, "").replace(HTML, "")
     body = msgspec.json.encode(_describe_error(reply, method)) + b"\n"
-    return reply._replace(head=head, body=body)
+    return replace(reply, head=head, body=body)
 
 
 def _describe_error(reply: HttpReply, method: str) -> JsonError:

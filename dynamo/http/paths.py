@@ -140,8 +140,6 @@ def _style_of(parts: list[str]) -> PathStyle:
 
 def split_query(raw_path: str) -> tuple[str, str]:
     """The path and the query of a request, without a fragment."""
-    if "?" not in raw_path and "#" not in raw_path:
-        return raw_path, ""
     path, _, query = raw_path.partition("#")[0].partition("?")
     return path, query
 

@@ -93,7 +93,7 @@ def bad_properties_reply(expected_form: str, body: bytes) -> HttpReply:
     if not advice:
         return text_reply(400, expected_form)
     reply = text_reply(400, f"{expected_form.rstrip()}\n{advice}\n")
-    return reply._replace(head=reply.head + explanation_line(advice))
+    return reply.with_lines(explanation_line(advice))
 
 
 def _parse_object(body: bytes) -> dict[str, object]:

@@ -34,7 +34,7 @@ def cross_site_reply(request: HttpRequest, reason: str, *, is_about_host: bool) 
         return coded_reply(ErrorCode.CROSS_SITE_REQUEST, f"{reason}\n")
     remedy = _origin_remedy(request)
     reply = coded_reply(ErrorCode.CROSS_SITE_REQUEST, f"{reason}\n{remedy}\n")
-    return reply._replace(head=reply.head + explanation_line(remedy))
+    return reply.with_lines(explanation_line(remedy))
 
 
 def _method_remedy(request: HttpRequest, route_path: str) -> str:

@@ -8,7 +8,7 @@ from urllib.parse import quote, quote_plus
 
 from dynamo.core.encoding.header_values import term_lines_of
 from dynamo.core.ids import Dot
-from dynamo.core.values import Link, Value
+from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import etag_of_dot
 from dynamo.http.paths import PathNames, PathStyle
 
@@ -82,28 +82,17 @@ def _link_up(style: PathStyle, bucket: bytes) -> str:
     return f'Link: </{prefix}/{quote_path_part(bucket)}>; rel="up"'
 
 
-def link_line(target: PathNames, links: Iterable[Link]) -> str:
-    """A value's `Link` header line, without CRLF: the link to its bucket, then `links`.
-
-    Links have no bucket type, so their paths are those of the default type.
-    """
-    line = _link_up(target.style, target.bucket)
-    for bucket, key, tag in links:
-        line += f', <{_path(target.style, bucket, key)}>; riaktag="{quote_plus(tag)}"'
-    return line
-
-
 # -- values --------------------------------------------------------------------------------------
 
 
 def value_header_lines(value: Value, target: PathNames) -> str:
     """The header lines about a value, without ETag, time and context."""
+    link = _link_up(target.style, target.bucket)
     if value.deleted:
-        return (
-            f"Content-Type: application/octet-stream\r\n{link_line(target, ())}\r\n"
-            "X-Riak-Deleted: true\r\n"
-        )
-    lines = f"Content-Type: {value.content_type}\r\n{link_line(target, value.links)}\r\n"
+        return f"Content-Type: application/octet-stream\r\n{link}\r\nX-Riak-Deleted: true\r\n"
+    for bucket, key, tag in value.links:  # they have no bucket type, so the default one is used
+        link += f', <{_path(target.style, bucket, key)}>; riaktag="{quote_plus(tag)}"'
+    lines = f"Content-Type: {value.content_type}\r\n{link}\r\n"
     if value.content_encoding:
         lines += f"Content-Encoding: {value.content_encoding}\r\n"
     for name, text in value.meta:

@@ -8,10 +8,13 @@ from collections.abc import AsyncGenerator
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from dynamo.core.support.error_codes import DEFAULT_CODES, EXPLANATION_HEADER, ErrorCode
 
 
-class HttpReply(NamedTuple):
+class HttpReply(Struct, frozen=True, gc=False):
     """A whole answer.
 
     Attributes:
@@ -34,6 +37,10 @@ class HttpReply(NamedTuple):
     def error_code(self) -> ErrorCode:
         """The code of a response whose status is 400 or higher."""
         return self.code or DEFAULT_CODES[self.status]
+
+    def with_lines(self, lines: str) -> "HttpReply":
+        """The reply with further header lines."""
+        return replace(self, head=self.head + lines)
 
 
 class StreamedReply(NamedTuple):
@@ -63,7 +70,7 @@ def text_reply(status: int, message: str) -> HttpReply:
 
 def coded_reply(code: ErrorCode, message: str) -> HttpReply:
     """A plain text error response with this code and its status."""
-    return text_reply(code.status, message)._replace(code=code)
+    return replace(text_reply(code.status, message), code=code)
 
 
 def explanation_line(explanation: str) -> str:
@@ -94,7 +101,7 @@ def receipt_line(receipt: str) -> str:
 def with_stand_in_header(reply: HttpReply, applies: bool = True) -> HttpReply:
     """Add the header `X-Dynamo-Primaries: 0` (only stand-ins answered) if `applies` is true."""
     line = "X-Dynamo-Primaries: 0\r\n"
-    return reply._replace(head=reply.head + line) if applies and line not in reply.head else reply
+    return reply.with_lines(line) if applies and line not in reply.head else reply
 
 
 STATUS_LINES: Final = {
@@ -103,8 +110,8 @@ STATUS_LINES: Final = {
 
 
 NO_PATH = html_status_reply(404)
-NO_BUCKET_TYPE = NO_PATH._replace(code=ErrorCode.UNKNOWN_BUCKET_TYPE)
-NO_SIBLING = NO_PATH._replace(code=ErrorCode.UNKNOWN_SIBLING)
+NO_BUCKET_TYPE = replace(NO_PATH, code=ErrorCode.UNKNOWN_BUCKET_TYPE)
+NO_SIBLING = replace(NO_PATH, code=ErrorCode.UNKNOWN_SIBLING)
 NOT_ACCEPTABLE = html_status_reply(406)
 CONFLICT = html_status_reply(409)
 PRECONDITION_FAILED = html_status_reply(412)

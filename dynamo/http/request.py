@@ -1,11 +1,12 @@
 """A request as handlers see it."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 
 from dynamo.api.logins import ConnectionOrigin
+from dynamo.http.body import ArrivingBody
 from dynamo.http.deadlines import WriteDeadline
 from dynamo.http.header_cache import CacheKeyHeaders, HeaderCache
 
@@ -13,26 +14,6 @@ Headers = Mapping[str, str]
 
 _UNKNOWN: Final = ConnectionOrigin("", is_local=False, is_encrypted=False)
 _NOTHING_DERIVED: Final = HeaderCache(CacheKeyHeaders({}))
-
-
-class Body(Protocol):
-    """The body of a request, as far as it has arrived."""
-
-    def is_eof(self) -> bool:
-        """Whether the whole body has arrived."""
-        ...
-
-    def read_nowait(self) -> bytes:
-        """Take the body bytes that have arrived and are still unread, without waiting."""
-        ...
-
-    async def readany(self) -> bytes:
-        """The next piece; empty at the end. A client that expects `100 Continue` is sent that.
-
-        Raises:
-            ConnectionError: the rest cannot be read.
-        """
-        ...
 
 
 class HttpRequest(msgspec.Struct):
@@ -52,7 +33,7 @@ class HttpRequest(msgspec.Struct):
         warnings: ASCII texts about parts of the request that had no effect. They are sent with the
             response, whatever its status.
         cache_line: the `Cache-Control` header line for the response, whatever its status.
-        resolved: its entry in the router's table of paths, and its query. Admission sets it.
+        resolved: its path's entry in the router's table. Admission sets it, and `query`.
         on_body: must be awaited between reading the body and acting on it, with the body's size and
             the time at which the request times out. It waits for admission control.
         waited_s: how much of its timeout was spent waiting for admission control.
@@ -63,7 +44,7 @@ class HttpRequest(msgspec.Struct):
     raw_path: str
     headers: Headers
     derived: HeaderCache
-    content: Body
+    content: ArrivingBody
     content_length: int | None = None
     keeps_alive: bool = True
     is_http_1_0: bool = False
@@ -73,15 +54,16 @@ class HttpRequest(msgspec.Struct):
     origin: ConnectionOrigin = _UNKNOWN
     warnings: tuple[str, ...] = ()
     cache_line: str = ""
-    resolved: tuple[Any, str] = (None, "")
+    resolved: Any = None
+    query: str = ""
     on_body: Callable[["HttpRequest", int, float], Awaitable[None]] | None = None
     waited_s: float = 0.0
     has_missed_quorum: bool = False
 
     def discard_head(self) -> None:
         """Free the request line and the headers, once the response has begun."""
-        self.raw_path = ""
-        self.resolved = (None, "")
+        self.raw_path = self.query = ""
+        self.resolved = None
         self.headers = {}
         self.derived = _NOTHING_DERIVED
         self.deadline_text = None

@@ -1,13 +1,14 @@
 """Finds a request's handler in the route table, after checking origin, readiness and grants."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from dynamo.api.api import Api
 from dynamo.api.fairness.workloads import RequestKind
 from dynamo.api.quorum_advice import Access
-from dynamo.core.support.metrics import Metric
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import AttemptRejected, BadRequest, DeadlineExceeded, NotReady, QuorumError
 from dynamo.http.ambiguous_paths import why_path_is_ambiguous
@@ -42,7 +43,7 @@ _NO_STORE: Final = "Cache-Control: no-store\r\n"
 _EMPTY_KEY: Final = "the key in the path is empty: put a key between the two slashes\n"
 
 
-class _BoundRoute(NamedTuple):
+class _BoundRoute(Struct, frozen=True):
     """A route, with everything that is prepared once for its requests."""
 
     route: HttpRoute
@@ -52,6 +53,7 @@ class _BoundRoute(NamedTuple):
     writes: bool
     kind: RequestKind
     takes_body: bool
+    checks_anonymous: bool
 
 
 class Router:
@@ -63,14 +65,13 @@ class Router:
         watches: the open watches.
     """
 
-    def __init__(self, api: Api, metrics: Sequence[Metric]) -> None:
-        """Bind each route to its handler. `metrics` are the HTTP server's own metrics."""
+    def __init__(self, api: Api) -> None:
         self._api = api
         self._logins = api.logins
         self._guard = partial(refusal_reason, hosts=allowed_hosts_of(api.config))
         self._host_guard = partial(host_refusal_reason, hosts=allowed_hosts_of(api.config))
         self.cors = CorsPolicy(api.config.http_origins, self._has_route)
-        resources = ResourceHandlers(api, metrics, partial(openapi_document_bytes, VERSION))
+        resources = ResourceHandlers(api, partial(openapi_document_bytes, VERSION))
         self.watches = resources.watches.service
         by_path: dict[str, dict[str, _BoundRoute]] = {}
         for route in ROUTES:
@@ -83,6 +84,7 @@ class Router:
                 route.writes,
                 route.kind,
                 takes_body=route.body is not None,
+                checks_anonymous=route.needs is not None and api.logins.applies_to(route.needs),
             )
             by_path.setdefault(route.path, {}).update(dict.fromkeys(route.methods, bound))
         self.paths = PathTable(by_path)
@@ -96,27 +98,28 @@ class Router:
             AccessRefused: the caller may not make the request.
             DynamoError: the handler failed.
         """
-        found: tuple[dict[str, _BoundRoute], PathNames] | None = request.resolved[0]
-        query = request.resolved[1]
+        found: tuple[dict[str, _BoundRoute], PathNames] | None = request.resolved
+        query = request.query
         if found is None:
             return as_awaitable(UNKNOWN_PATH)
         methods, target = found
-        if request.method not in methods:
+        if (bound := methods.get(request.method)) is None:
             if request.method not in _KNOWN_METHODS:
                 return as_awaitable(NOT_IMPLEMENTED)
-            allowed = [method for method, bound in methods.items() if bound.route.is_advertised]
+            allowed = [method for method, other in methods.items() if other.route.is_advertised]
             route_path = next(iter(methods.values())).route.path
             return as_awaitable(method_not_allowed_reply(request, route_path, allowed))
-        route, handler, checker, cache_line, writes, _, _ = methods[request.method]
+        route = bound.route
+        handler = bound.handler
         is_allowed_page = self.cors.origins and self.cors.allows(
             request.headers.get("Origin"), request.raw_path
         )
-        request.cache_line = _NO_STORE if is_allowed_page else cache_line
+        request.cache_line = _NO_STORE if is_allowed_page else bound.cache_line
         refused = request.derived[self._host_guard if is_allowed_page else self._guard]
         if refused is not None and not route.any_site:
             is_about_host = refused == request.derived[self._host_guard]
             return as_awaitable(cross_site_reply(request, refused, is_about_host=is_about_host))
-        rejection = checker.check(request, query)
+        rejection = bound.checker.check(request, query)
         raw = request.raw_path
         if "+" in raw or "//" in raw or "/?" in raw or "#" in raw or raw[-1] == "/":
             if target.key and self.paths.has_empty_key(split_query(raw)[0]):
@@ -125,16 +128,16 @@ class Router:
                 rejection = why_path_is_ambiguous(raw, route.path, request.headers) or rejection
         if rejection:
             handler = partial(_reject, rejection)  # after the checks for readiness and grants
-        if not (self._api.is_serving or route.before_join):
+        if self._api.why_not_serving() and not route.before_join:
             raise NotReady("joining")
         if request.deadline_text is not None:
-            if writes:
+            if bound.writes:
                 request.deadline = WriteDeadline(request.deadline_text, self._api.cluster_ms)
                 request.deadline.check()
             else:
                 request.warnings += (IGNORED_DEADLINE,)
         credentials = request.derived[credentials_in]
-        if credentials or (route.needs is not None and self._logins.applies_to(route.needs)):
+        if credentials or bound.checks_anonymous:
             scope = (target.bucket_type, target.bucket) if route.names_bucket_type else ANY
             needs = route.required_permissions(query)
             if check := self._logins.check(credentials, request.origin, needs, scope):
@@ -144,8 +147,8 @@ class Router:
 
     def explain(self, request: HttpRequest, error: QuorumError) -> None:
         """Explain a quorum that the request's handler missed, in terms of its route."""
-        if found := self.paths.resolve(split_query(request.raw_path)[0]):
-            methods, target = found
+        if request.resolved:
+            methods, target = request.resolved
             route = methods[request.method].route
             is_read = route.method == "GET"
             access = access_of(self._api, request, target, route.path, route.parameters)
@@ -163,10 +166,8 @@ class Router:
 
     def explain_timeout(self, request: HttpRequest, error: DeadlineExceeded) -> None:
         """Name the slow links that may have made a request for one key time out."""
-        if found := self.paths.resolve(split_query(request.raw_path)[0]):
-            _, target = found
-            if target.key and not error.explanation:
-                name_slow_links(self._api, error, target)
+        if request.resolved and (target := request.resolved[1]).key and not error.explanation:
+            name_slow_links(self._api, error, target)
 
     def _has_route(self, raw_path: str) -> bool:
         return self.paths.resolve(split_query(raw_path)[0]) is not None

@@ -13,7 +13,7 @@ from dynamo.core.encoding.codec import decode_context
 from dynamo.core.encoding.header_values import FIELDS_CHARS_MAX as FIELDS_CHARS_MAX
 from dynamo.core.encoding.header_values import indexes_of as indexes_of
 from dynamo.core.encoding.header_values import media_type_and_charset
-from dynamo.core.values import Link, Value, make_value
+from dynamo.core.values import Link
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, CodecError
 from dynamo.http.paths import PathNames, PathStyle, decode_path_part
@@ -76,12 +76,6 @@ class ValueHeaders(msgspec.Struct, frozen=True):
     meta: tuple[tuple[str, str], ...]
     link_line: str
     indexes: tuple[tuple[str, str], ...]
-
-    def to_value(self, body: bytes, links: tuple[Link, ...], modified_at_ms: int) -> Value:
-        """Build the value to store from these headers, its body, and its links (`links_of`)."""
-        kind = self.content_type
-        encoding = self.content_encoding
-        return make_value(body, kind, encoding, self.meta, links, self.indexes, modified_at_ms)
 
 
 def parse_value_headers(headers: Headers, content_type: str) -> ValueHeaders:

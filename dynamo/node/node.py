@@ -57,6 +57,8 @@ A client that has just been given this address by Sentinel discovery can still c
 DRAIN_S_MAX = 2.0
 POLL_S = 0.01
 
+_CLOSED = "the node is starting or stopping"
+
 
 class ClientServer(Protocol):
     """A server for one client protocol (HTTP or Redis). It can be started again after a stop."""
@@ -257,22 +259,19 @@ class Node(NodeAssembly):
     @property
     def is_serving(self) -> bool:
         """Whether this node accepts requests: it has joined, and is still able to serve."""
-        return self._serves and self._unfit() is None
+        return not self.why_not_serving()
 
-    def _unfit(self) -> str | None:
-        """Why this node can no longer serve; None if it can."""
+    def why_not_serving(self) -> str:
+        """Why this node accepts no requests, or "". Any reason but `_CLOSED` is permanent."""
         if self._own.removed:
             return (
                 "the node left the cluster or was removed, and its ID cannot be reused; to rejoin,"
                 " set a new [node] node_id and use an empty data_dir"
             )
-        if self._own.why_node_refused:
-            return self._own.why_node_refused
-        if self._restore.refusal:
-            return self._restore.refusal
-        if self.stores.engine.failure is not None:
-            return str(self.stores.engine.failure)
-        return None
+        reason = self._own.why_node_refused or self._restore.refusal or self.stores.engine.failure
+        if reason:
+            return str(reason)
+        return "" if self._serves else _CLOSED
 
     async def wait_until_removed(self) -> None:
         """Wait until this node has left its cluster. It is drained just before it leaves.
@@ -284,7 +283,7 @@ class Node(NodeAssembly):
         """
         leaving = self._decommissioner
         while not (self._own.removed and leaving.is_closed):
-            if (reason := self._unfit()) is not None:
+            if (reason := self.why_not_serving()) not in ("", _CLOSED):
                 raise StartupError(f"{self.view.me} is stopping: {reason}")
             if leaving.should_close and not leaving.is_closed:
                 await self.drain()

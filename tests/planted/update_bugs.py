@@ -3,7 +3,7 @@
 from contextlib import contextmanager
 from dataclasses import replace
 
-from dynamo.api import client_source
+from dynamo.api.client_source import ClientSource
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.buckets import BucketClient
 from dynamo.core import conditional_order
@@ -118,7 +118,7 @@ def abandoned_overwrite_carries_on():
     """The checks back each other up, so `test_abandoned_writes.py` removes them one at a time."""
     with (
         replaced(HttpConnection, "_on_late_close", _returning(None)),
-        replaced(client_source, "is_overwrite_wanted_after_read", _returning(True)),
+        replaced(ClientSource, "is_waiting_after_read", _returning(True)),
         replaced(version_generator, "context_sparing_later_writes", _returning(None)),
         replaced(put.PutSteps, "mark_if_abandoned", _returning(None)),
     ):

@@ -55,6 +55,7 @@ from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.put import PutRequest, is_client_waiting
 
 _STORED: Final = PutResult()
+_SIBLINGS: Final = Conflicts.SIBLINGS  # looking up an enum member is slow
 
 
 class ObjectPuts(ObjectWrites):
@@ -88,7 +89,7 @@ class ObjectPuts(ObjectWrites):
         properties = self._properties(key.bucket_type, key.bucket)
         require_plain_writes_allowed(key.bucket_type, properties, options)
         # In a Redis database, `as_object` has asked to replace whatever the key holds.
-        if properties.conflicts is Conflicts.SIBLINGS and key.bucket_type != REDIS_TYPE:
+        if properties.conflicts is _SIBLINGS and key.bucket_type != REDIS_TYPE:
             require_no_counter_covered(context)
         if (size_bytes := value_bytes(value)) > self._bytes_max:
             raise ObjectTooLarge(

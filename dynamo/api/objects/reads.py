@@ -67,11 +67,12 @@ class ObjectReads:
         """The cluster's feature level, as this node knows it."""
         return self._node.view.level
 
-    def expected_size_bytes(self, key: Key) -> int:
+    def expected_size_bytes(self, names: tuple[bytes, bytes, bytes]) -> int:
         """The probable size of a key's values; 0 unless they are known to be large."""
         sizes = self._sizes
         if not (sizes.stored.exist or sizes.seen):
             return 0
+        key = Key(*names)
         try:
             return sizes.expected_bytes(key, self._coordinator.encode_key(key))
         except DynamoError:  # the request itself reports why the key cannot be served

@@ -19,6 +19,8 @@ from dynamo.core.versioning.conditions import ResourceState, etag_of_dot, etag_o
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import only_stand_ins
 
+_CAUSAL = Conflicts.CAUSAL  # looking up an enum member is slow
+
 
 class ObjectView(msgspec.Struct, frozen=True):
     """An object as clients see it.
@@ -94,7 +96,7 @@ def object_view_of(
     """
     values = visible_values(state, conflicts)
     context = encoded_context_of(state, key_hash)
-    is_causal = conflicts is Conflicts.CAUSAL
+    is_causal = conflicts is _CAUSAL
     exists = may_expire = is_typed = has_lease = False
     for _, value in values:
         exists = exists or not value.deleted

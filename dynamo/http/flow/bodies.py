@@ -5,6 +5,8 @@ from collections.abc import Hashable
 from io import BytesIO
 from math import inf
 
+from msgspec.structs import replace
+
 from dynamo.api.client_source import current_client, require_current_client
 from dynamo.api.fairness.waits import wait_of
 from dynamo.api.memory.budget import MemoryBudget
@@ -41,7 +43,7 @@ class BodyReader:
         checksums = request.derived[checksums_in]
         if checksums:  # `_collect` verifies them
             return text_reply(400, f"{checksums}\n") if isinstance(checksums, str) else None
-        if not request.content.is_eof():
+        if not request.content.is_whole:
             return None
         body = request.content.read_nowait()
         return body if len(body) <= self._body_bytes_max else self._too_large(len(body))
@@ -88,9 +90,9 @@ class BodyReader:
                 return await self._collect(request, group, timeout, within_s)
         except TimeoutError:
             message = f"timed out after {body_s_max:g} s waiting for the request body\n"
-            return text_reply(408, message)._replace(close=True)
+            return replace(text_reply(408, message), close=True)
         except ConnectionError:
-            return text_reply(400, "incomplete request body\n")._replace(close=True)
+            return replace(text_reply(400, "incomplete request body\n"), close=True)
 
     async def _collect(
         self, request: HttpRequest, group: Hashable, timeout: asyncio.Timeout, within_s: float
@@ -134,7 +136,7 @@ class BodyReader:
 
     def _too_large(self, size: int) -> HttpReply:
         sentence = f"request body must not exceed {self._body_bytes_max} bytes, got {size}\n"
-        return text_reply(413, sentence)._replace(close=True)
+        return replace(text_reply(413, sentence), close=True)
 
 
 async def _require_write_is_wanted(request: HttpRequest) -> None:

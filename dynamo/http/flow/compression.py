@@ -16,6 +16,8 @@ from contextlib import aclosing
 from functools import partial
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
 from dynamo.http.flow.gzip_encoding import (
     LEVEL,
     WINDOW_BITS,
@@ -82,8 +84,8 @@ class Compressor:
         if reply.status in _UNCOMPRESSED_STATUSES or self._waiting_count >= WAITING_MAX:
             return reply
         if is_head:
-            return reply._replace(head=head, body=b"", omitted_bytes=await self._measure(reply))
-        return reply._replace(head=head, body=await self._encode(reply.body))
+            return replace(reply, head=head, body=b"", omitted_bytes=await self._measure(reply))
+        return replace(reply, head=head, body=await self._encode(reply.body))
 
     async def _encode(self, body: bytes) -> bytes:
         if len(body) > STORED_ON_LOOP_BYTES_MAX:

@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from typing import cast
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import RequestOptions
@@ -135,7 +135,7 @@ class BucketHandlers:
             return UNSUPPORTED_MEDIA_TYPE
         if not self._buckets.is_type_active(bucket):
             reply = json_reply("no_type" if target.bucket else "not_active", 400)
-            return reply._replace(code=ErrorCode.UNKNOWN_BUCKET_TYPE)
+            return replace(reply, code=ErrorCode.UNKNOWN_BUCKET_TYPE)
         before = self._buckets.properties(*bucket).reported
         warnings: list[str] = []
         reasons = await self._buckets.change_properties(

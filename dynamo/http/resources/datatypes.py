@@ -2,7 +2,6 @@
 
 from binascii import b2a_base64
 from collections.abc import Awaitable
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -65,34 +64,14 @@ class DatatypeHandlers:
 
     def __init__(self, api: Api, objects: ObjectHandlers, bodies: BodyReader) -> None:
         self._api = api
-        self._run_handler = objects.run_handler
         self._bodies = bodies
-
-    def read(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
-        """GET or HEAD of a data type."""
-        return self._run_handler(
-            partial(self._read, query), request, target, query, takes_ttl=False
-        )
-
-    def update(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
-        """POST of operations. If the path has no key, a random one is made."""
-        return self._run_handler(self._update, request, target, query)
-
-    def read_counter(
-        self, request: HttpRequest, target: PathNames, query: str
-    ) -> Awaitable[HttpReply]:
-        """GET or HEAD of a counter of Riak 1.4."""
-        return self._run_handler(self._read_counter, request, target, query, takes_ttl=False)
-
-    def increment_counter(
-        self, request: HttpRequest, target: PathNames, query: str
-    ) -> Awaitable[HttpReply]:
-        """POST to a counter of Riak 1.4."""
-        return self._run_handler(self._increment_counter, request, target, query)
+        self.read = objects.handler_for(self._read, takes_ttl=False)
+        self.update = objects.handler_for(self._update)
+        self.read_counter = objects.handler_for(self._read_counter, takes_ttl=False)
+        self.increment_counter = objects.handler_for(self._increment_counter)
 
     async def _read(
         self,
-        query: str,
         request: HttpRequest,
         target: PathNames,
         parameters: ObjectParameters,
@@ -101,7 +80,8 @@ class DatatypeHandlers:
         kind = _kind_in(target, self._bucket_property(target, "datatype"))
         if isinstance(kind, HttpReply):
             # Unlike in Riak, which answers 403, a read gets 404 if the type has no datatype.
-            return kind._replace(status=404) if kind.status == 403 else kind
+            return replace(kind, status=404) if kind.status == 403 else kind
+        query = request.query
         members: MemberQuery = EVERY_MEMBER
         if kind in (Kind.SET, Kind.GSET, Kind.MAP):
             members = parse_member_query(query)
@@ -121,6 +101,7 @@ class DatatypeHandlers:
         parameters: ObjectParameters,
         trace: Trace | None,
     ) -> HttpReply:
+        """POST of operations. If the path has no key, a random one is made."""
         kind = _kind_in(target, self._bucket_property(target, "datatype"))
         if isinstance(kind, HttpReply):
             return kind
@@ -149,7 +130,7 @@ class DatatypeHandlers:
         reply = report_replication(request, reply, found.replication)
         if target.key:
             return reply
-        return reply._replace(status=201, head=f"Location: {object_path(made)}\r\n{reply.head}")
+        return replace(reply, status=201, head=f"Location: {object_path(made)}\r\n{reply.head}")
 
     async def _read_counter(
         self,
@@ -199,7 +180,7 @@ class DatatypeHandlers:
     ) -> HttpReply:
         if found.content is None:
             missing = to_json({"type": kind, "error": "notfound"})
-            return NOT_FOUND._replace(head=JSON + VARY, body=missing)
+            return replace(NOT_FOUND, head=JSON + VARY, body=missing)
         document: dict[str, object] = {"type": kind}
         selected = found.selected if found.content.kind is kind else None
         # A value that is too large is omitted, since an error would hide that the update succeeded.
@@ -263,7 +244,7 @@ def _kind_in(target: PathNames, datatype: object) -> Kind | HttpReply:
     if target.bucket_type == DEFAULT_BUCKET_TYPE:
         moved = text_reply(301, "Counters in the default bucket-type should use the legacy URL\n")
         path = f"/buckets/{quote_path_part(target.bucket)}/counters/{quote_path_part(target.key)}"
-        return moved._replace(head=f"Location: {path}\r\n{moved.head}")
+        return replace(moved, head=f"Location: {path}\r\n{moved.head}")
     if isinstance(datatype, str) and datatype in _KINDS:
         return _KINDS[datatype]
     return coded_reply(

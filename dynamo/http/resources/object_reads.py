@@ -1,5 +1,6 @@
 """GET and HEAD of an object: its value, or all siblings in the form that the client accepts."""
 
+from base64 import b64encode
 from collections.abc import Awaitable
 from functools import partial
 from urllib.parse import quote
@@ -25,14 +26,13 @@ from dynamo.http.negotiation import (
     negotiate_media_type,
     precondition_status,
 )
-from dynamo.http.parameters import ObjectParameters
+from dynamo.http.parameters import NO_PARAMETERS, ObjectParameters
 from dynamo.http.paths import PathNames
-from dynamo.http.pending import render_when_done
+from dynamo.http.pending import PendingReply
 from dynamo.http.render import DRAWN_BITS, random_name, ttl_header_line
 from dynamo.http.reply import (
     NO_SIBLING,
     NOT_FOUND,
-    PLAIN,
     PRECONDITION_FAILED,
     VARY,
     VARY_SIBLINGS,
@@ -44,7 +44,6 @@ from dynamo.http.reply import (
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
     HOW_TO_READ_SIBLINGS,
-    context_header_line,
     siblings_reply,
     single_value_header_lines,
     with_datatype_rendered,
@@ -60,6 +59,7 @@ class ObjectReadHandlers:
 
     def __init__(self, api: Api) -> None:
         self._api = api
+        self._default_scope = RequestScope(api.config.request_timeout_s)
 
     def read(
         self,
@@ -71,29 +71,17 @@ class ObjectReadHandlers:
         """GET or HEAD of an object."""
         api = self._api
         key = Key(target.bucket_type, target.bucket, target.key)
-        # As in Riak, an unknown bucket type or invalid quorum takes precedence over `timeout=0`.
-        if parameters.timeout_ms == 0:
-            api.buckets.properties(target.bucket_type, target.bucket).read_quorum(
-                parameters.options
-            )
-        timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
+        scope = self._default_scope
+        if parameters is not NO_PARAMETERS:
+            # As in Riak, an unknown bucket type or invalid quorum precedes `timeout=0`.
+            if parameters.timeout_ms == 0:
+                api.buckets.properties(key.bucket_type, key.bucket).read_quorum(parameters.options)
+            timeout_s = parameters.request_timeout_s(scope.timeout_s)
+            scope = RequestScope(timeout_s, trace, parameters.session)
         work = api.objects.get(
-            key,
-            parameters.options,
-            RequestScope(timeout_s, trace, parameters.session),
-            returns_value=request.method != "HEAD",
+            key, parameters.options, scope, returns_value=request.method != "HEAD"
         )
-        return render_when_done(work, partial(self._answer, request, target, parameters))
-
-    def _answer(
-        self,
-        request: HttpRequest,
-        target: PathNames,
-        parameters: ObjectParameters,
-        view: ObjectView,
-    ) -> HttpReply:
-        reply = self._render(request, target, parameters, view)
-        return with_stand_in_header(reply) if view.is_from_stand_ins else reply
+        return PendingReply(work, partial(self._render, request, target, parameters))
 
     def _render(
         self,
@@ -102,10 +90,11 @@ class ObjectReadHandlers:
         parameters: ObjectParameters,
         view: ObjectView,
     ) -> HttpReply:
-        if not view.values:
-            return _missing_reply(view)
+        if view.is_from_stand_ins:
+            view = replace(view, is_from_stand_ins=False)
+            return with_stand_in_header(self._render(request, target, parameters, view))
         if not view.exists:
-            return _deleted_reply(view)
+            return _not_found_reply(view)
         if view.content is not None:
             view = with_datatype_rendered(view)
         if parameters.vtag is not None:
@@ -120,14 +109,16 @@ class ObjectReadHandlers:
             view = replace(view, values=chosen, exists=not chosen[0][1].deleted)
         if len(view.values) > 1:
             return self._read_siblings(request, target, view)
-        return self._read_one(request, target, view)
-
-    def _read_one(self, request: HttpRequest, target: PathNames, view: ObjectView) -> HttpReply:
         value = view.values[0][1]
         vary = "" if value.content_encoding else VARY
         head = single_value_header_lines(view, target) + vary
         if request.derived[_accepts_any_value]:
             return HttpReply(200, head, value.body)
+        return self._negotiate(request, view, head, vary)
+
+    def _negotiate(self, request: HttpRequest, view: ObjectView, head: str, vary: str) -> HttpReply:
+        """Apply the `Accept` headers, conditions and range of a request to a single value."""
+        value = view.values[0][1]
         headers = request.headers
         form = negotiate_media_type(
             headers, (value.content_type,), has_encoding=bool(value.content_encoding)
@@ -199,13 +190,9 @@ def _not_acceptable_reply(content_type: str) -> HttpReply:
     return html_status_reply(406, explanation_line(explanation))
 
 
-def _missing_reply(view: ObjectView) -> HttpReply:
-    """Riak's Java client takes `X-Riak-Vclock` on a 404 for a tombstone, so it has another name."""
-    return NOT_FOUND._replace(head=NOT_FOUND.head + context_header_line(view, "X-Dynamo-Context"))
-
-
-def _deleted_reply(view: ObjectView) -> HttpReply:
+def _not_found_reply(view: ObjectView) -> HttpReply:
+    context = b64encode(view.context).decode()
+    if not view.values:  # Riak's Java client takes `X-Riak-Vclock` on a 404 for a tombstone
+        return NOT_FOUND.with_lines(f"X-Dynamo-Context: {context}\r\n")
     why = "X-Dynamo-Expired: true\r\n" if view.expired else ""
-    return NOT_FOUND._replace(
-        head=f"{PLAIN}X-Riak-Deleted: true\r\n{why}{context_header_line(view)}"
-    )
+    return NOT_FOUND.with_lines(f"X-Riak-Deleted: true\r\n{why}X-Riak-Vclock: {context}\r\n")

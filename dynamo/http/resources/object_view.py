@@ -80,15 +80,11 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
     )
 
 
-def context_header_line(view: ObjectView, name: str = "X-Riak-Vclock") -> str:
-    """The header line with the context, which a client sends back with its next write."""
-    return f"{name}: {b2a_base64(view.context, newline=False).decode()}\r\n"
-
-
 def version_header_lines(view: ObjectView, tag: str, modified_at_ms: int) -> str:
     """The header lines that identify a version: context, ETag and time."""
+    context = b2a_base64(view.context, newline=False).decode()
     date = http_date(modified_at_ms)
-    return f'{context_header_line(view)}ETag: "{tag}"\r\nLast-Modified: {date}\r\n'
+    return f'X-Riak-Vclock: {context}\r\nETag: "{tag}"\r\nLast-Modified: {date}\r\n'
 
 
 def single_value_header_lines(view: ObjectView, target: PathNames) -> str:

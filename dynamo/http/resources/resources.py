@@ -1,11 +1,10 @@
 """Builds all HTTP handlers of a node. Each route names one of them."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.core.bulk import bulk, transfers
-from dynamo.core.support.metrics import Metric
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, StreamedReply
@@ -43,10 +42,8 @@ Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply | Streamed
 class ResourceHandlers:
     """The handlers, by subject."""
 
-    def __init__(
-        self, api: Api, metrics: Sequence[Metric], description: Callable[[], bytes]
-    ) -> None:
-        """`metrics` are the HTTP server's own; `description` builds `/openapi.json`."""
+    def __init__(self, api: Api, description: Callable[[], bytes]) -> None:
+        """`description` builds `/openapi.json`."""
         bodies = BodyReader(api.memory, api.config.object_bytes_max)
         small_bodies = BodyReader(api.memory, PROPERTIES_BYTES_MAX)
         operations = BodyReader(api.memory, OPERATIONS_BYTES_MAX)
@@ -62,11 +59,9 @@ class ResourceHandlers:
         self.ranges = RangeHandlers(api)
         self.types = BucketTypeHandlers(api, small_bodies)
         self.cluster = ClusterChangeHandlers(api, small_bodies)
-        statistics = api.admin.statistics
-        statistics.add(metrics)
         self.info = ServerInfoHandlers(api.admin, api.readiness, description)
         self.metrics = MetricsHandler(
-            statistics.metrics, api.config.node_id, api.admin.health_if_known
+            api.admin.statistics.metrics, api.config.node_id, api.admin.health_if_known
         )
         self.users = UserHandlers(api, small_bodies)
         self.regions = RegionHandlers(api, small_bodies)

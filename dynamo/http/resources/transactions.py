@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.json import Decoder
+from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.transactions import EntryOutcome, TransactionEntry, require_entry_count
@@ -62,7 +63,7 @@ class TransactionHandlers:
             if body.status != ErrorCode.TOO_LARGE.status:
                 return body
             reason = f"{body.body.decode().strip()}; {_SMALLER_REQUEST}\n"
-            return text_reply(400, reason)._replace(close=body.close)
+            return replace(text_reply(400, reason), close=body.close)
         await api.work_budget.new_share(timeout_s).spend(len(body) // BODY_BYTES_PER_STEP)
         items = _parse_items(body)
         await self._authorize(request, items)

@@ -1,7 +1,6 @@
 """Routes for operators: reports about the node, the cluster and single keys; changes."""
 
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Final
 
 from dynamo.api.admin import FRESH_S, AdminReports
@@ -213,7 +212,7 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"/admin/clocks/{key}",
-        lambda on: partial(on.objects.run_handler, on.admin.read_key_clocks, takes_ttl=False),
+        lambda on: on.objects.handler_for(on.admin.read_key_clocks, takes_ttl=False),
         f"readClocks{form}",
         "Get a key's dots and vector clock, labelled with node names.",
         {**_CLOCKS_RESPONSES, **unknown},

@@ -14,7 +14,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Coroutine
 from contextlib import suppress
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from dynamo.api.client_source import ClientSource
 from dynamo.api.fairness.waits import (
@@ -22,9 +22,11 @@ from dynamo.api.fairness.waits import (
     record_wait_behind_request,
     wait_of,
 )
+from dynamo.api.keys import KeyRequest
 from dynamo.api.logins import ConnectionOrigin, origin_of
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import DeadlineExceeded, NotReady, OutcomeUnknown, RequestError
+from dynamo.http.body import ArrivingBody
 from dynamo.http.credentials import credentials_in
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import WRITING, reply_for_error
@@ -33,7 +35,6 @@ from dynamo.http.paths import is_data_path, split_query
 from dynamo.http.pending import PendingReply
 from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, as_awaitable, text_reply
 from dynamo.http.request import HttpRequest
-from dynamo.http.server.body import ArrivingBody
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.heads import UnknownMethod, UnreadableRequest
 from dynamo.http.server.input_ages import InputPeriod
@@ -79,7 +80,6 @@ class HttpConnection(asyncio.Protocol):
     """Reads requests, has them answered, and sends the answers."""
 
     _transport: asyncio.Transport
-    _descriptor: int  # negative if the transport has no socket
     _sender: ReplySender
     _origin: ConnectionOrigin
     _source: ClientSource
@@ -106,7 +106,6 @@ class HttpConnection(asyncio.Protocol):
         self._is_ending = False  # the connection closes after the current answer
         self._is_reading = True
         self._is_half_closed = False
-        self._input_ages = clients.input_ages
         self._last_input = InputPeriod()
         self._pipelined_s: float | None = None  # since when a request waits behind the current one
         self._freeze_count = 0  # when the current request began
@@ -121,8 +120,6 @@ class HttpConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        socket = transport.get_extra_info("socket")
-        self._descriptor = -1 if socket is None else socket.fileno()
         self._origin = origin_of(transport)
         self._source = self._dispatcher.new_client_source("http", self._origin.host)
         self._source.check_write = self._check_delayed_write
@@ -140,7 +137,8 @@ class HttpConnection(asyncio.Protocol):
             return
         if self._linger_until_s is not None and data:
             self._deadline_s = min(self._loop.time() + UNREAD_S_MAX, self._linger_until_s)
-        self._last_input = self._input_ages.current or self._input_ages.begin_period()
+        ages = self._clients.input_ages
+        self._last_input = ages.current or ages.begin_period()
         self._reader.feed(data)
         self.advance()
 
@@ -166,7 +164,7 @@ class HttpConnection(asyncio.Protocol):
         if request is None or not (_is_write(request) and is_data_path(request.raw_path)):
             return
         # A write that has not started is rejected definitely when its wait ends.
-        if not (wait.has_waiters or cast("ArrivingBody", request.content).unread_bytes):
+        if not (wait.has_waiters or request.content.unread_bytes):
             error = OutcomeUnknown(
                 "the client closed its connection while the write was running; keep the connection"
                 " open until the response arrives"
@@ -203,10 +201,11 @@ class HttpConnection(asyncio.Protocol):
             self._finish_ticket()
             self._clients.heads.release(self._admitted_request.large_head_bytes)
             handled = self._pending_reply.pop() if self._pending_reply else None
-            if isinstance(handled, PendingReply):
-                handled.key_request.cancel()
-            elif isinstance(handled, Coroutine):
-                handled.close()
+            work = handled.work if isinstance(handled, PendingReply) else handled
+            if isinstance(work, KeyRequest):
+                work.cancel()
+            elif isinstance(work, Coroutine):
+                work.close()
         if self._task is not None:
             self._task.cancel()
         self._admitted_request = self._unwanted_body = self._task = self._wake = None
@@ -230,9 +229,9 @@ class HttpConnection(asyncio.Protocol):
         request = self._unanswered_request
         if request is None or not _is_write(request) or self._transport.is_closing():
             return
-        body = cast("ArrivingBody", request.content)
+        body = request.content
         # A handler that takes a body has no effect until it has read all of it. Others ignore it.
-        is_unread = body.unread_bytes or not body.is_eof()
+        is_unread = body.unread_bytes or not body.is_whole
         is_queued = self._source.ticket is not None and not self._source.ticket.may_start
         if is_queued or (is_unread and (body.is_wanted or request.method == "PUT")):
             error: RequestError = self._freezes.reject_write()
@@ -306,21 +305,22 @@ class HttpConnection(asyncio.Protocol):
                 self._transport.pause_reading()
 
     def _begin(self, request: HttpRequest) -> None:
+        source = self._source
         if self._pipelined_s is not None:
-            record_wait_behind_request(self._source, self._loop.time() - self._pipelined_s)
+            record_wait_behind_request(source, self._loop.time() - self._pipelined_s)
             self._pipelined_s = None
-        if request.method in WRITING and self._descriptor >= 0 and is_reset(self._descriptor):
+        if request.method in WRITING and source.descriptor >= 0 and is_reset(source.descriptor):
             # The client gave up while the write was waiting, and may have written a newer value.
             self._is_ending = True
             self.abort()
             self._finish(request)
             return
         if self._dispatcher.has_logins:
-            self._source.credentials = request.derived[credentials_in]
+            source.credentials = request.derived[credentials_in]
         if self in self._freezes.stale and _is_write(request):
             refusal: HttpReply | None = self._dispatcher.reject_stale_write(request.method)
         else:
-            refusal = self._dispatcher.admit_or_reply(request, self._source)
+            refusal = self._dispatcher.admit_or_reply(request, source)
         if refusal is not None:
             refusal = format_error_for_path(refusal, request.method, request.raw_path)
             self._sender.send(request.method, refusal, self._open_answer(request, closes=False))
@@ -330,34 +330,33 @@ class HttpConnection(asyncio.Protocol):
         self._admitted_request = self._unanswered_request = request
         self._is_busy = True
         self._freeze_count = self._freezes.count
-        ticket = self._source.ticket
-        wait = self._source.wait
-        if wait and ticket and ticket.is_write and (error := wait.late_write_error()):
-            self._on_turn(0.0, error)
-            return
-        if ticket is not None and not ticket.may_start:
+        ticket = source.ticket
+        assert ticket is not None
+        error = source.wait.late_write_error() if source.wait and ticket.is_write else None
+        if error is None and not ticket.may_start:
             left_s = self._dispatcher.http_admission.time_left_s(request)
-            if self._dispatcher.gate.enqueue(ticket, self._source, left_s, self._on_turn):
+            if self._dispatcher.gate.enqueue(ticket, source, left_s, self._start):
                 return
-        self._start(request)
+        self._start(0.0, error)
 
-    def _on_turn(self, waited_s: float, error: RequestError | None) -> None:
+    def _start(self, waited_s: float, rejection: RequestError | None) -> None:
+        """Call the handler of the admitted request, whose turn has come, unless it is rejected."""
         request = self._admitted_request
         if request is None:  # `on_freeze` has just answered it
             return
         request.waited_s = waited_s
-        if error is None:
-            self._start(request)
+        handled: Awaitable[HttpReply | StreamedReply]
+        if rejection is not None:
+            handled = as_awaitable(self._dispatcher.error_reply(rejection, request.method))
         else:
-            reply = self._dispatcher.error_reply(error, request.method)
-            self._pending_reply.append(as_awaitable(reply))
-            self._wake_task()
-
-    def _start(self, request: HttpRequest) -> None:
-        self._pending_reply.append(handled := self._dispatcher.call_handler(request))
-        if type(handled) is PendingReply:
-            handled.key_request.source = self._source
-            handled.key_request.begin(self._on_done)
+            try:
+                handled = self._dispatcher.call_handler(request)
+            except Exception as error:
+                handled = as_awaitable(self._dispatcher.failure_reply(request, error))
+        self._pending_reply.append(handled)
+        if type(handled) is PendingReply and isinstance(work := handled.work, KeyRequest):
+            work.source = self._source
+            work.begin(self._on_done)
         else:
             self._wake_task()
 
@@ -374,15 +373,16 @@ class HttpConnection(asyncio.Protocol):
 
     def _is_body_arriving(self) -> bool:
         request = self._unanswered_request
-        return request is not None and not request.content.is_eof()
+        return request is not None and not request.content.is_whole
 
-    def _on_done(self, _key_request: object) -> None:
+    def _on_done(self, key_request: KeyRequest[Any]) -> None:
         request = self._admitted_request
         ended = self._pending_reply.pop()
         assert request is not None, "otherwise the key request is cancelled"
         assert type(ended) is PendingReply
-        is_behind = self._sender.writer.is_blocked or self._transport.get_write_buffer_size()
-        reply = ended if is_behind else self._dispatcher.render_finished_request(request, ended)
+        reply: HttpReply | Awaitable[HttpReply] = ended
+        if not (self._sender.writer.is_blocked or self._transport.get_write_buffer_size()):
+            reply = self._dispatcher.render_finished_request(request, ended, key_request)
         if not isinstance(reply, HttpReply):
             self._pending_reply.append(reply)
             self._wake_task()
@@ -459,7 +459,7 @@ class HttpConnection(asyncio.Protocol):
         """
         lines = self._dispatcher.common_header_lines(request)
         reader = self._reader
-        body = cast("ArrivingBody", request.content)
+        body = request.content
         self._unanswered_request = None
         if self._pipelined_s is not None:
             record_stall_before_response(self._source, self._loop.time() - self._pipelined_s)
@@ -524,10 +524,10 @@ class HttpConnection(asyncio.Protocol):
         while self._reader.arriving_body is body and self._reader.unparsed:
             self._reader.feed(b"")
             body.read_nowait()
-        if body.is_eof():
+        if body.is_whole:
             self._unwanted_body = self._linger_until_s = None
             self._deadline_s = self._loop.time() + IDLE_S_MAX
-        return body.is_eof()
+        return body.is_whole
 
     # -- closing ---------------------------------------------------------------------------------
 

@@ -194,7 +194,7 @@ def _with_lines(headers: CIMultiDict[str], lines: Iterable[Line]) -> CIMultiDict
     return headers
 
 
-def check_head_size(target: bytes, lines: list[Line], size_bytes: int) -> None:
+def check_head_size(target: bytearray, lines: list[Line], size_bytes: int) -> None:
     """Check the size limits of a request head, of which `size_bytes` have arrived so far.
 
     Raises:
@@ -209,7 +209,7 @@ def check_head_size(target: bytes, lines: list[Line], size_bytes: int) -> None:
         raise UnreadableRequest(f"request must not have more than {HEADERS_MAX} headers")
 
 
-def check_target_length(target: bytes) -> None:
+def check_target_length(target: bytearray) -> None:
     """Check the length of a request's path and query.
 
     Raises:

@@ -12,9 +12,9 @@ import httptools
 
 from dynamo.core.support.deadline_headers import DEADLINE_HEADER
 from dynamo.errors import RequestError
+from dynamo.http.body import NO_BODY, ArrivingBody
 from dynamo.http.header_cache import DECLARED_NAMES, DECLARED_PREFIXES
 from dynamo.http.request import HttpRequest
-from dynamo.http.server.body import NO_BODY, ArrivingBody
 from dynamo.http.server.heads import (
     CACHED_LINES_MAX,
     HEAD_BYTES_COMMON,
@@ -72,6 +72,7 @@ class RequestReader:
         "arriving_body",
         "error",
         "is_between_requests",
+        "on_url",
         "requests",
         "unparsed",
     )
@@ -85,8 +86,9 @@ class RequestReader:
         self.is_between_requests = True
         self._heads = heads
         self._on_body_wanted = on_wanted
+        self._target = bytearray()
+        self.on_url = self._target.extend  # called by the parser
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
-        self._target = b""
         self._lines: list[Line] = []
         self._has_undeclared_lines = False
         self._deadline_text: bytes | None = None
@@ -143,7 +145,8 @@ class RequestReader:
     def _stop_parsing(self) -> None:
         self._parser = None
         self._on_body_wanted = _do_nothing  # breaks the reference cycle with the connection
-        self.unparsed = self._target = b""
+        self.unparsed = b""
+        self._target.clear()
         self._drop_lines()
 
     def _fail(self, error: RequestError) -> None:
@@ -151,7 +154,8 @@ class RequestReader:
         if self.arriving_body is None:
             self._failed_head = self._arriving_head()
         else:
-            self.arriving_body.fail()
+            self.arriving_body.is_broken = True
+            self.arriving_body.wake()
             if self.requests:  # the request with the broken body is still queued, so drop it
                 self._failed_head = _head_of(self.requests[-1])
                 self._heads.release(self.requests.pop().large_head_bytes)
@@ -194,12 +198,8 @@ class RequestReader:
     # -- called by the parser --------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
-        self.is_between_requests = self._head_ended = False
-        self._has_undeclared_lines = False
+        self.is_between_requests = self._head_ended = self._has_undeclared_lines = False
         self._deadline_text = None
-
-    def on_url(self, piece: bytes) -> None:
-        self._target += piece
 
     def on_header(self, name: bytes, value: bytes) -> None:
         lowercase = name.lower()
@@ -220,7 +220,8 @@ class RequestReader:
         assert parser is not None
         self._head_ended = True
         if self._skipped_framing:
-            self._skipped_framing = self._target = b""
+            self._skipped_framing = b""
+            self._target.clear()
             lines.clear()
             return
         if self._head_bytes <= SLICE_BYTES and len(lines) <= CACHED_LINES_MAX:
@@ -269,20 +270,26 @@ class RequestReader:
             )
         )
         lines.clear()
-        self._target = b""
+        self._target.clear()
         self._head_bytes = self._held_bytes = 0
 
     def on_body(self, piece: bytes) -> None:
-        assert self.arriving_body is not None
-        self.arriving_body.add(piece)
+        body = self.arriving_body
+        assert body is not None
+        body.unread.append(piece)
+        body.unread_bytes += len(piece)
         self._body_left_bytes -= len(piece)
         self._head_bytes = 0
+        if body.is_wanted:
+            body.wake()
 
     def on_message_complete(self) -> None:
         self.is_between_requests = True
-        if self.arriving_body is not None and not self._skipped_framing:
-            self.arriving_body.end()
+        if (body := self.arriving_body) is not None and not self._skipped_framing:
             self.arriving_body = None
+            body.is_whole = True
+            if body.is_wanted:
+                body.wake()
             if self._lines or self._held_bytes:  # discard the trailers of a chunked body
                 self._drop_lines()
 

@@ -86,6 +86,7 @@ class MembershipGate(Part):
     Attributes:
         answers: what each peer stated in the last handshake in which it accepted this node.
         is_split_disproved: the mutual removal that stopped this node has proved to be false.
+        why_must_stop: why this node must stop and stay stopped; "" if it may serve.
         why_cannot_join: set if this node, while empty, has found its cluster to be too old.
         on_change: called after a new placement, a removal, or when `why_must_stop` is set.
             `must_disconnect` says which connections must end then.
@@ -108,6 +109,7 @@ class MembershipGate(Part):
         self.on_change: list[Callable[[], None]] = []
         self.is_split_disproved = False
         self.why_cannot_join = ""
+        self.why_must_stop = tracker.lineage.shut_out
         self._view = view
         self._engine = engine
         self._level_lock = level_lock
@@ -142,11 +144,6 @@ class MembershipGate(Part):
         ]
 
     @property
-    def why_must_stop(self) -> str:
-        """Why this node must stop and stay stopped; "" if it may serve."""
-        return self._tracker.lineage.shut_out
-
-    @property
     def stopped_by_rival(self) -> NodeId | None:
         """The peer on the larger side, if this node was shut out after a mutual removal."""
         found = _STORED_RIVAL.search(self.why_must_stop)
@@ -159,7 +156,11 @@ class MembershipGate(Part):
 
     def readmit(self) -> None:
         """Allow the next process to use this data directory. Raises `StorageError`."""
-        self._tracker.replace_lineage(replace(self._tracker.lineage, shut_out=""))
+        self._store_stop_reason("")
+
+    def _store_stop_reason(self, reason: str) -> None:
+        self.why_must_stop = reason
+        self._tracker.replace_lineage(replace(self._tracker.lineage, shut_out=reason))
 
     @property
     def nodes_of_other_clusters(self) -> list[NodeId]:
@@ -253,7 +254,7 @@ class MembershipGate(Part):
         if self.why_must_stop:
             return
         try:
-            self._tracker.replace_lineage(replace(self._tracker.lineage, shut_out=reason))
+            self._store_stop_reason(reason)
         except StorageError as error:
             log.warning(
                 "failed to record that this data directory was rejected",

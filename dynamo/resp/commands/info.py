@@ -162,7 +162,7 @@ _SECTIONS: Final[dict[str, Callable[[RedisClient], _Fields]]] = {
         "blocked_clients": client.api.pops.blocked_clients,
     },
     "Memory": _memory_section,
-    "Persistence": lambda client: {"loading": int(not client.api.is_serving)},
+    "Persistence": lambda client: {"loading": 1 if client.api.why_not_serving() else 0},
     "Stats": _stats_section,
     "Replication": lambda _: {"role": "master", "connected_slaves": 0},
     "Commandstats": _commandstats_section,

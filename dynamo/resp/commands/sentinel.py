@@ -66,7 +66,7 @@ def _subcommand_runner(render: Callable[[RedisClient, Sequence[_Server]], Reply]
             )
         if servers := _ranked_servers(client, api.readiness.redis_nodes()):
             return render(client, servers)
-        if api.is_serving:
+        if not api.why_not_serving():
             # Raise instead of hanging up, since no other node could serve the client either.
             api.databases.require_usable()
         return hang_up(client)

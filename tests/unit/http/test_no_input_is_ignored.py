@@ -6,6 +6,7 @@ an error or a warning. Input that it declares must change the outcome of a succe
 
 import itertools
 import json
+from functools import partial
 
 import pytest
 from msgspec import Raw
@@ -13,13 +14,13 @@ from msgspec import Raw
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.bulk.transfers import RedisWrite, RedisWriteBatch
 from dynamo.core.dumps.contents import encode
+from dynamo.http.body import NO_BODY
 from dynamo.http.failures import WRITING
 from dynamo.http.openapi.answers import HEADERS
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
 from dynamo.http.request import HttpRequest
 from dynamo.http.router import input_checker_of
 from dynamo.http.routes.table import ROUTES
-from dynamo.http.server.body import NO_BODY
 from dynamo.http.server.heads import decode_header_fields
 from tests.support.http_client import PLAIN
 from tests.unit.http.authenticated import ADMIN, front_end
@@ -142,12 +143,12 @@ class Scenario:
         for name in ("read_quorum", "write_quorum"):
             monkeypatch.setattr(Properties, name, self._recording(getattr(Properties, name)))
 
-    def _recording(self, compute):
-        def record(*arguments):
-            self._quorums.append(quorum := compute(*arguments))
+    def _recording(self, cached):
+        def record(properties, *options):
+            self._quorums.append(quorum := cached.func(properties)(*options))
             return quorum
 
-        return record
+        return property(lambda properties: partial(record, properties))
 
     async def outcome(self, inputs):
         """The status, header names and body size, the quorums used, and the stored metadata."""

@@ -16,7 +16,6 @@ from dynamo.http.render import (
     base62,
     http_date,
     index_header_lines,
-    link_line,
     siblings_multipart,
     siblings_text,
     value_header_lines,
@@ -59,6 +58,11 @@ def test_base62_has_fixed_length(number):
 )
 def test_http_date_uses_whole_seconds(at_ms, date):
     assert http_date(at_ms) == date
+
+
+def link_line(target, links):
+    value = Value(body=b"", content_type="a/b", modified_at_ms=AT_MS, links=links)
+    return value_header_lines(value, target).splitlines()[1]
 
 
 def test_link_header_follows_path_style():

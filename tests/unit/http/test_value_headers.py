@@ -62,9 +62,7 @@ def test_value_is_built_from_headers():
             ("link", '</riak/b/c>;riaktag="!@#%^&*)"'),
         ]
     )
-    described = parse_value_headers(headers, "text/plain;charset=x")
-    value = described.to_value(b"body", links_of([described.link_line], HERE), 7)
-    assert value.body == b"body"
+    value = parse_value_headers(headers, "text/plain;charset=x")
     assert value.content_type == "text/plain; charset=x"
     assert value.content_encoding == "gzip"
     assert value.meta == (("color", "Blue, red, green"), ("empty", ""), ("", "no name"))
@@ -74,8 +72,8 @@ def test_value_is_built_from_headers():
         ("name_bin", "Zed"),
         ("name_bin", "yy,z"),
     )
-    assert value.links == ((b"x,y", b"a b", b"t u"), (b"b", b"c", b"!@#%^&*)"))
-    assert value.modified_at_ms == 7
+    links = links_of([value.link_line], HERE)
+    assert links == ((b"x,y", b"a b", b"t u"), (b"b", b"c", b"!@#%^&*)"))
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
 from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
 from dynamo.api.memory.buffers import Reservation
-from dynamo.http.server.body import ArrivingBody
+from dynamo.http.body import ArrivingBody
 from dynamo.http.server.server import HttpServer
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.resp.server import RespServer

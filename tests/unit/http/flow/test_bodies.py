@@ -15,6 +15,7 @@ class Arriving:
     """A body on its way, and the request it belongs to."""
 
     derived = HeaderCache(CacheKeyHeaders({}))
+    is_whole = False
 
     def __init__(self, announced):
         self.content = self
@@ -26,9 +27,6 @@ class Arriving:
         self.content_length = announced
         self.wanted = asyncio.Event()
         self.pieces = asyncio.Queue()
-
-    def is_eof(self):
-        return False
 
     async def readany(self):
         self.wanted.set()

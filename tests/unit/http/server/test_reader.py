@@ -59,7 +59,7 @@ def test_parsing_is_independent_of_read_boundaries(drawn, data):
         cuts = sorted(data.draw(st.lists(st.integers(0, len(sent)), max_size=8)))
     found, error = read(*(sent[start:end] for start, end in pairwise([0, *cuts, len(sent)])))
     assert error is None
-    assert all(request.content.is_eof() for request, _ in found)
+    assert all(request.content.is_whole for request, _ in found)
     seen = [(request.raw_path, request.headers.get("Note"), body) for request, body in found]
     assert seen == [meant for _, meant in drawn]
 
@@ -83,7 +83,7 @@ def test_parsing_is_independent_of_read_boundaries(drawn, data):
 )
 def test_parsing_stops_at_ambiguous_request(upgrade, rest):
     found, error = read(GET + PUT + upgrade + rest + GET, GET)
-    whole = [request.method for request, _ in found if request.content.is_eof()]
+    whole = [request.method for request, _ in found if request.content.is_whole]
     assert (whole, error.status) == (["GET"], 501 if b"gzip, chunked" in rest else 400)
 
 

@@ -301,11 +301,13 @@ async def test_connection_header_reflects_keep_alive(client, line, connection):
     assert (await client.hear()).headers["connection"] == connection
 
 
-async def test_responses_have_current_date_header(node, client):
-    assert (await client.get("/ping")).headers["date"] == "Wed, 18 Nov 2026 11:06:40 GMT"
-    now_ms = node.wall_ms() + 1000
+async def test_responses_have_current_date_header(node):
+    now_ms = node.wall_ms()
     node.wall_ms = lambda: now_ms
-    assert (await client.get("/ping")).headers["date"] == "Wed, 18 Nov 2026 11:06:41 GMT"
+    async with serving(node) as server, connected(server) as client:
+        assert (await client.get("/ping")).headers["date"] == "Wed, 18 Nov 2026 11:06:40 GMT"
+        now_ms += 1000
+        assert (await client.get("/ping")).headers["date"] == "Wed, 18 Nov 2026 11:06:41 GMT"
 
 
 @pytest.mark.parametrize(
