@@ -405,7 +405,6 @@ class _MemberCheck:
             instances,
             resolve=lambda _node: None,
             rng=self._rng,
-            on_outcome=lambda _node, _is_ok: None,
             limits=PeersLimits(dial_timeout_s=timeout_s),
         )
         try:

@@ -5,38 +5,14 @@ declares its own messages, jobs and metrics in its own file, and only needs to b
 of parts.
 """
 
-import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from msgspec import Struct
-
-from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import Metric
 from dynamo.rpc.messages.base import Reply, Request
-from dynamo.rpc.server import Respond
-
-
-class IncomingCall(Struct, frozen=True):
-    """The sender of a request, and how to answer it.
-
-    Attributes:
-        node: a peer, or this node itself.
-        deadline_s: time on the loop's clock after which the sender does not wait any more.
-        respond: to be called with the answer, once, immediately or later.
-        sent_s: when a peer sent the request, on the loop's clock.
-    """
-
-    node: NodeId
-    deadline_s: float
-    respond: Respond
-    sent_s: float = math.inf
-
-
-Handler = Callable[[Any, IncomingCall], None]
-"""Answers one type of request. If it raises an error, this becomes the answer."""
-
-Handlers = Mapping[type[Request[Any]], Handler]
+from dynamo.rpc.server import Handler as Handler
+from dynamo.rpc.server import Handlers as Handlers
+from dynamo.rpc.server import IncomingCall as IncomingCall
 
 HandlerTable = dict[type[Request[Any]], Handler]
 """Handlers by request type. Mutable, as it is filled after the parts that use it are built."""

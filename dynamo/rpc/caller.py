@@ -90,6 +90,9 @@ class OutgoingConnections(PeerConnections):
     Attributes:
         requests_out: number of calls sent.
         replies_late: number of replies that came after the call had timed out.
+        on_answer: called with a peer and the time, once for the replies that arrive together.
+        on_failure: called with a peer when a call timed out, a connection with open calls ended, or
+            a dial failed.
         on_bulk_delayed: called with a peer whose reply was late while bulk data was moving,
             and whether its connection is being reset for that reason.
         on_crowded_out: called with a peer whose large replies kept arriving while its reply to a
@@ -97,20 +100,17 @@ class OutgoingConnections(PeerConnections):
     """
 
     def __init__(
-        self,
-        identity: HandshakeParty,
-        instances: PeerProcessRegistry,
-        limits: PeersLimits,
-        on_outcome: Callable[[NodeId, bool], None],
+        self, identity: HandshakeParty, instances: PeerProcessRegistry, limits: PeersLimits
     ) -> None:
         super().__init__()
         self.identity = identity
         self.instances = instances
         self.limits = limits
-        self.on_outcome = on_outcome
         self.encoder = FrameEncoder(limits.frame_bytes_max)
         self.requests_out = 0
         self.replies_late = 0
+        self.on_answer: Callable[[NodeId, float], None] = lambda _node, _now_s: None
+        self.on_failure: Callable[[NodeId], None] = lambda _node: None
         self.on_bulk_delayed: Callable[[NodeId, bool], None] = lambda _node, _is_reset: None
         self.on_crowded_out: Callable[[NodeId], None] = lambda _node: None
 
@@ -141,6 +141,7 @@ class OutgoingConnection(PeerConnection):
         # By call id: the callback, the deadline and the expected replies.
         self._calls: dict[int, tuple[OnReply[Any], float, frozenset[type[Reply]]]] = {}
         self._last_id = 0
+        self._is_last_call_alone = False  # it was made after the end of the call before it
         self._sweep_at_s = math.inf
         self._sweep_timer: asyncio.TimerHandle | None = None
         self._unsent_bytes_max = owner.limits.write_buffer_bytes_max
@@ -148,7 +149,6 @@ class OutgoingConnection(PeerConnection):
         self._hello_s = 0.0
         self._is_peer_stopping = False
         self._level_max = LEVEL_MIN
-        self._id_holder: NodeIdClaim | None = None
 
     # -- handshake --
 
@@ -159,8 +159,7 @@ class OutgoingConnection(PeerConnection):
             self.abort()
             return
         self._hello_s = self._loop.time()
-        self.write(self._caller_owner.identity.encode_hello(self.node))
-        self.flush()
+        self.write(self._caller_owner.identity.encode_hello(self.node), is_alone=True)
 
     def handle_hello(self, body: Body) -> None:
         now_s = self._loop.time()
@@ -218,9 +217,7 @@ class OutgoingConnection(PeerConnection):
         now_s = self._loop.time()
         sent_ms = int((now_s - self._hello_s) * 1000)
         try:
-            frame = self._encoder.encode_request(
-                call_id, request, int(timeout_s * 1000) or 1, sent_ms
-            )
+            frame = self._encoder.encode(call_id, request, int(timeout_s * 1000) or 1, sent_ms)
         except BadRequest as error:
             # The traceback would keep the large request in memory as long as the error exists.
             self._loop.call_soon(self._deliver, on_reply, error.with_traceback(None))
@@ -229,14 +226,15 @@ class OutgoingConnection(PeerConnection):
         self._caller_owner.requests_out += 1
         deadline_s = now_s + timeout_s
         self._calls[call_id] = (on_reply, deadline_s, request.replies)
-        before_bytes = self._unsent_bytes
-        self.write(frame)
-        bytes_max = self._unsent_bytes_max
-        frame_bytes = self._unsent_bytes - before_bytes
-        if frame_bytes >= BULK_BYTES_MIN:
+        if (frame_bytes := len(frame)) >= BULK_BYTES_MIN:
             self._bulk_moved_s = now_s
-            if frame_bytes > SPARE_ROOM_FRAME_BYTES_MAX and before_bytes < bytes_max:
-                self._small_unsent_bytes_max = max(self._unsent_bytes, bytes_max) + bytes_max // 4
+            bytes_max = self._unsent_bytes_max
+            if frame_bytes > SPARE_ROOM_FRAME_BYTES_MAX and self._unsent_bytes < bytes_max:
+                unsent_bytes = self._unsent_bytes + frame_bytes
+                self._small_unsent_bytes_max = max(unsent_bytes, bytes_max) + bytes_max // 4
+        was_alone = self._is_last_call_alone
+        self._is_last_call_alone = call_id - 1 not in self._calls
+        self.write(frame, was_alone and self._is_last_call_alone)
         if deadline_s < self._sweep_at_s:
             self._sweep_by(deadline_s)
 
@@ -292,10 +290,7 @@ class OutgoingConnection(PeerConnection):
             f" {self._unsent_bytes} bytes unsent"
         )
 
-    def handle_frames(self, bodies: list[Body]) -> None:
-        now_s = self._loop.time()
-        assert self._id_holder is not None, "the handshake is over"
-        self._id_holder.heard_s = now_s
+    def handle_frames(self, bodies: list[Body], now_s: float) -> None:
         for body in bodies:
             call_id, reply = parse_reply(body)
             call = self._calls.pop(call_id, None)
@@ -316,7 +311,7 @@ class OutgoingConnection(PeerConnection):
                 self._give_up_after(reply.last_call_id)
             else:
                 raise ProtocolError(f"received a reply for unknown call ID {call_id}")
-        self._caller_owner.on_outcome(self.node, True)
+        self._caller_owner.on_answer(self.node, now_s)
         if self._is_peer_stopping and not self._calls:
             self.abort()
 
@@ -356,7 +351,7 @@ class OutgoingConnection(PeerConnection):
             self._sweep_by(min(until_s for _, until_s, _ in self._calls.values()))
         if given_up:
             self.report_delay()
-            self._caller_owner.on_outcome(self.node, False)
+            self._caller_owner.on_failure(self.node)
         for on_reply in given_up:
             self._deliver(on_reply, PeerLost(f"{self.node} did not reply in time"))
 
@@ -384,7 +379,7 @@ class OutgoingConnection(PeerConnection):
         calls = self._calls
         self._calls = {}
         if calls:
-            self._caller_owner.on_outcome(self.node, False)
+            self._caller_owner.on_failure(self.node)
         for call_id, (on_reply, _, _) in calls.items():
             self._deliver(on_reply, self._connection_lost_error(call_id))
 

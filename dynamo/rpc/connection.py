@@ -1,8 +1,9 @@
 """A framed connection, the common base of both ends, and the set of open connections.
 
 The first frame is the handshake. All frames written in one iteration of the event loop leave in one
-system call, except that a large value is written separately to avoid copying it. Malformed bytes
-end the connection. This is an `asyncio.Protocol` because streams cost 18 us per call instead of 4.
+system call, except that a large value is written separately to avoid copying it. While calls do not
+overlap, their frames are sent at once, which saves an iteration. Malformed bytes end the
+connection. This is an `asyncio.Protocol` because streams cost 18 us per call instead of 4.
 
 Frames are sent whole and in order, so a large one delays those behind it. The following rely on
 that order, and would have to change before frames could be interleaved or use a second connection:
@@ -26,6 +27,7 @@ from dynamo.errors import ProtocolError
 from dynamo.net.writer import PIECE_BYTES, PacedWriter
 from dynamo.rpc.frames import Body, Frame, FrameDecoder
 from dynamo.rpc.handshake import HELLO_BYTES_MAX
+from dynamo.rpc.instances import NodeIdClaim
 from dynamo.tls.names import verified_peer_uri
 
 log = logging.getLogger(__name__)
@@ -138,7 +140,8 @@ class PeerConnection(asyncio.Protocol):
         self._owner = owner
         self._frame_bytes_max = frame_bytes_max
         self._decoder = FrameDecoder(HELLO_BYTES_MAX)
-        self._greeted = False
+        self._id_holder: NodeIdClaim | None = None  # set by a successful handshake
+        self._is_reading_paused = False
         self._transport: asyncio.Transport | None = None
         self._ended = False
         self._outbox: list[Frame] = []
@@ -156,10 +159,10 @@ class PeerConnection(asyncio.Protocol):
     # -- for subclasses --
 
     def handle_hello(self, body: Body) -> None:
-        """Process the peer's first frame."""
+        """Process the peer's first frame, and either set `_id_holder` or end the connection."""
         raise NotImplementedError
 
-    def handle_frames(self, bodies: list[Body]) -> None:
+    def handle_frames(self, bodies: list[Body], now_s: float) -> None:
         """Process later frames."""
         raise NotImplementedError
 
@@ -169,6 +172,9 @@ class PeerConnection(asyncio.Protocol):
 
     def handle_unblocked(self) -> None:
         """React to the peer having caught up with what was written."""
+
+    def handle_backpressure(self) -> None:
+        """React to a flush after which the writer is blocked or reading is still paused."""
 
     # -- called by asyncio --
 
@@ -189,19 +195,19 @@ class PeerConnection(asyncio.Protocol):
             return
         size_bytes = len(data)
         self._owner.bytes_in += size_bytes
+        now_s = self._loop.time()
         try:
             bodies = self._decoder.feed(data)
             if not bodies and size_bytes >= BULK_BYTES_MIN:
-                self._partial_frame_s = self._loop.time()
-                self._bulk_moved_s = self._partial_frame_s
+                self._partial_frame_s = self._bulk_moved_s = now_s
                 if size_bytes >= _BULK_READ_BYTES_MIN:
-                    self._bulk_received_s = self._bulk_moved_s
-            if bodies and not self._greeted:
+                    self._bulk_received_s = now_s
+            if bodies and self._id_holder is None:
                 self.handle_hello(bodies.pop(0))
-                self._greeted = True
                 self._decoder.frame_bytes_max = self._frame_bytes_max
-            if bodies and not self._ended:
-                self.handle_frames(bodies)
+            if bodies and self._id_holder is not None and not self._ended:
+                self._id_holder.heard_s = now_s
+                self.handle_frames(bodies, now_s)
         except ProtocolError as error:
             self.on_protocol_error(error)
 
@@ -227,12 +233,19 @@ class PeerConnection(asyncio.Protocol):
 
     # -- out --
 
-    def write(self, frame: Frame) -> None:
-        """Queue `frame`. All frames of one event loop iteration are sent together."""
-        if not self._outbox:
-            self._loop.call_soon(self.flush)
+    def write(self, frame: Frame, is_alone: bool = False) -> None:
+        """Queue `frame`. All frames of one event loop iteration are sent together.
+
+        A frame that `is_alone`, because calls are being made one at a time, is sent at once.
+        """
         self._outbox.append(frame)
         self._unsent_bytes += len(frame)
+        if len(self._outbox) > 1:
+            return
+        if is_alone:
+            self.flush()
+        else:
+            self._loop.call_soon(self.flush)
 
     def flush(self) -> None:
         """Pass the queued frames to the writer."""
@@ -253,6 +266,8 @@ class PeerConnection(asyncio.Protocol):
             sent_s = self._loop.time() + size_bytes / BYTES_PER_S_MIN
             self._bulk_sent_s = max(self._bulk_sent_s, sent_s)
         self._unsent_bytes = self._writer.backlog_bytes + transport.get_write_buffer_size()
+        if self._is_reading_paused or self._writer.is_blocked:
+            self.handle_backpressure()
 
     def close(self) -> None:
         """Close the connection once the queued frames are sent. Further input is ignored."""

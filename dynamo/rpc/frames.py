@@ -146,37 +146,18 @@ class FrameEncoder:
     def __init__(self, frame_bytes_max: int) -> None:
         self._frame_bytes_max = frame_bytes_max
 
-    def encode_request(
-        self, call_id: int, request: Request[Any], timeout_ms: int, sent_ms: int
-    ) -> Frame:
-        """The frame of a request.
+    def encode(self, call_id: int, message: Message, *times_ms: int) -> Frame:
+        """The frame of a reply, or of a request with its timeout and its "sent at" time.
 
         Raises:
-            BadRequest: the request is too large.
+            BadRequest: the message is too large.
         """
-        content = (call_id, request.wire_number, timeout_ms, sent_ms, request)
-        if (name := request.payload_field) and len(getattr(request, name)) >= SPLICED_BYTES_MIN:
-            return self._splice_frame(encode_spliced(content), request)
-        body = _encode(content)
-        if len(body) > _SMALL_BYTES:
-            return self._splice_frame(body, request)
-        return _SIZE.pack(len(body)) + body
-
-    def encode_reply(self, call_id: int, reply: Reply) -> Frame:
-        """The frame of a reply.
-
-        Raises:
-            BadRequest: the reply is too large.
-        """
-        content = (call_id, reply.wire_number, reply)
-        if (name := reply.payload_field) and len(getattr(reply, name)) >= SPLICED_BYTES_MIN:
-            return self._splice_frame(encode_spliced(content), reply)
-        body = _encode(content)
-        if len(body) > _SMALL_BYTES:
-            return self._splice_frame(body, reply)
-        return _SIZE.pack(len(body)) + body
-
-    def _splice_frame(self, body: bytes | SplicedBytes, message: Message) -> Frame:
+        content = (call_id, message.wire_number, *times_ms, message)
+        body: bytes | SplicedBytes
+        if (name := message.payload_field) and len(getattr(message, name)) >= SPLICED_BYTES_MIN:
+            body = encode_spliced(content)
+        elif len(body := _encode(content)) <= _SMALL_BYTES:
+            return _SIZE.pack(len(body)) + body
         self._check(body, message)
         frame = SplicedBytes((_SIZE.pack(len(body)), body))
         return frame if len(frame.pieces) > 1 else frame.pieces[0]

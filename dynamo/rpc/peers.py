@@ -53,7 +53,6 @@ class Peers(OutgoingConnections):
         *,
         resolve: Callable[[NodeId], Address | None],
         rng: random.Random,
-        on_outcome: Callable[[NodeId, bool], None],
         on_connected: Callable[[NodeId], None] | None = None,
         on_lost: Callable[[NodeId], None] | None = None,
         limits: PeersLimits = DEFAULT_LIMITS,
@@ -66,14 +65,11 @@ class Peers(OutgoingConnections):
             instances: detects two processes with one node id.
             resolve: returns the address of a peer, or None if unknown; called before each dial.
             rng: randomizes the pauses between dials.
-            on_outcome: called with True when a peer answered (once for replies that arrive
-                together), and with False when a call timed out, a connection with open calls ended,
-                or a dial failed.
             on_connected: called after a successful handshake.
             on_lost: called when such a connection has ended, before its open calls fail.
             limits: limits of the connections.
         """
-        super().__init__(identity, instances, limits, on_outcome)
+        super().__init__(identity, instances, limits)
         self.dials = 0
         self.dials_failed = 0
         self.redials = asyncio.Semaphore(REDIALS_AT_ONCE)
@@ -262,7 +258,7 @@ class Peers(OutgoingConnections):
     def _link_ended(self, task: asyncio.Task[None]) -> None:
         node = self._tasks.pop(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            # Only a bug in `on_outcome` can end a link. The next call creates it again.
+            # Only a bug in `on_failure` can end a link. The next call creates it again.
             log.error("peer link failed", extra={"peer": node}, exc_info=error)
             if (link := self._links.get(node)) is not None and link.task is task:
                 del self._links[node]
@@ -370,7 +366,7 @@ class Peers(OutgoingConnections):
                 reason=str(error),
                 now_s=now_s,
             )
-        self.on_outcome(node, False)
+        self.on_failure(node)
 
     def redial_backoff_s(self, redial_s: float) -> float:
         """The pause before the next dial, randomized so that nodes do not all dial at once."""

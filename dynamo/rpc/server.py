@@ -7,12 +7,14 @@ bytes only end the connection of the peer that sent them.
 
 import asyncio
 import logging
+import math
 from collections import deque
-from collections.abc import Callable, Set
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from functools import partial
-from itertools import repeat
 from typing import Any
+
+from msgspec import Struct
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import BadRequest, DynamoError, NotReady, ProtocolError, RequestError
@@ -31,9 +33,27 @@ Respond = Callable[[Reply | DynamoError], None]
 """Answers one request with its reply or an error. Called once, at any time; does nothing if the
 connection has ended."""
 
-Handle = Callable[[NodeId, Request[Any], float, Respond], None]
-"""Handles a request: peer, request, deadline in loop time, and the function that sends the reply.
-If it raises, the peer gets the error."""
+
+class IncomingCall(Struct, frozen=True):
+    """The sender of a request, and how to answer it.
+
+    Attributes:
+        node: a peer, or this node itself.
+        deadline_s: time on the loop's clock after which the sender does not wait any more.
+        respond: to be called with the answer, once, immediately or later.
+        sent_s: when a peer sent the request, on the loop's clock (`transit.py`).
+    """
+
+    node: NodeId
+    deadline_s: float
+    respond: Respond
+    sent_s: float = math.inf
+
+
+Handler = Callable[[Any, IncomingCall], None]
+"""Answers one type of request. If it raises an error, this becomes the answer."""
+
+Handlers = Mapping[type[Request[Any]], Handler]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,14 +82,12 @@ DEFAULT_LIMITS = ServerLimits()
 
 
 class RpcServer(PeerConnections):
-    """Listens for peers and passes their requests to a handler.
+    """Listens for peers and passes their requests to the handlers.
 
     Attributes:
         requests_in: requests passed to the handler.
         requests_expired: requests whose deadline had passed before they were handled. They get no
             reply, because the peer no longer waits.
-        request_sent_s: when the request that the handler is being called for was sent, by the
-            event loop's clock (`transit.py`).
         refused: refused handshakes.
         on_hello: called after each accepted handshake, with the peer and the id of its process's
             start.
@@ -80,19 +98,18 @@ class RpcServer(PeerConnections):
         wire: Wire,
         identity: HandshakeParty,
         instances: PeerProcessRegistry,
-        handle: Handle,
+        handlers: Handlers,
         *,
         limits: ServerLimits = DEFAULT_LIMITS,
     ) -> None:
         super().__init__()
         self.identity = identity
         self.instances = instances
-        self.handle = handle
+        self.handlers = handlers
         self.limits = limits
         self.encoder = FrameEncoder(limits.frame_bytes_max)
         self.requests_in = 0
         self.requests_expired = 0
-        self.request_sent_s = 0.0
         self.refused = 0
         self.on_hello: Callable[[NodeId, bytes], None] = lambda _node, _start: None
         self._wire = wire
@@ -160,9 +177,7 @@ class _PeerConnection(PeerConnection):
         super().__init__(loop, server, server.limits.frame_bytes_max)
         self._server = server
         self._in_flight_max = server.limits.requests_in_flight_max
-        # Bytes left for replies before the next flush. The last reply may exceed it.
-        self._buffer_free_bytes = server.limits.reply_buffer_bytes_max
-        self._id_holder: NodeIdClaim | None = None
+        self._unsent_bytes_max = server.limits.reply_buffer_bytes_max
         self._node = NodeId("")  # the peer, after the handshake
         self._send_times = SendTimeEstimator(0.0)
         self._handshake_timer: asyncio.TimerHandle | None = None
@@ -171,7 +186,6 @@ class _PeerConnection(PeerConnection):
         self._backlog: deque[tuple[float, Body]] = deque()
         self._in_flight: set[int] = set()
         self._last_id = 0
-        self._is_paused = False
         self._is_writing_paused = False
         self._is_resuming = False
 
@@ -229,67 +243,55 @@ class _PeerConnection(PeerConnection):
 
     # -- requests --
 
-    def handle_frames(self, bodies: list[Body]) -> None:
-        now_s = self._loop.time()
-        assert self._id_holder is not None, "the handshake is over"
-        self._id_holder.heard_s = now_s
-        if self._server.closed:
+    def handle_frames(self, bodies: list[Body], now_s: float) -> None:
+        """Add requests to the backlog, and handle it as far as the limits allow."""
+        server = self._server
+        if server.closed:
             return
-        self._backlog.extend(zip(repeat(now_s), bodies))
-        self._handle_backlog()
-        if self._backlog:
-            self._update_reading()
-
-    def _handle_backlog(self) -> None:
-        """Handle waiting requests, as far as the limits allow."""
         backlog = self._backlog
-        in_flight = self._in_flight
-        most = self._in_flight_max
-        try:
-            while (
-                backlog
-                and len(in_flight) < most
-                and self._buffer_free_bytes > 0
-                and not self._is_writing_paused
-                and not self._ended
-            ):
-                self._handle(*backlog.popleft())
-        except ProtocolError as error:
-            self.on_protocol_error(error)
+        for body in bodies:
+            backlog.append((now_s, body))
+        while (
+            backlog
+            and len(self._in_flight) < self._in_flight_max
+            and not (self._outbox and self._unsent_bytes >= self._unsent_bytes_max)
+            and not self._is_writing_paused
+            and not self._ended
+        ):
+            came_s, body = backlog.popleft()
+            call_id, timeout_ms, sent_ms, request = parse_request(body)
+            if call_id in self._in_flight:
+                raise ProtocolError(f"call ID {call_id} is already in use")
+            sent_s = self._send_times.sent_s(came_s, sent_ms)
+            deadline_s = sent_s + timeout_ms / 1000
+            if deadline_s <= self._loop.time():
+                server.requests_expired += 1
+                continue
+            if not self._has_sent_request:
+                self._has_sent_request = True
+                server.on_first_request(self._node, self)
+            self._in_flight.add(call_id)
+            self._last_id = call_id
+            server.requests_in += 1
+            incoming = IncomingCall(self._node, deadline_s, partial(self._respond, call_id), sent_s)
+            try:
+                if request is None:
+                    me = server.identity.node_id
+                    raise NotReady(f"{me} runs an older release that does not support this request")
+                server.handlers[type(request)](request, incoming)
+            except Exception as error:
+                self._fail(call_id, request, error)
+        if backlog:
+            self._update_reading()
 
     def _is_full(self) -> bool:
         return len(self._in_flight) >= self._in_flight_max or self._is_reply_buffer_full()
 
     def _is_reply_buffer_full(self) -> bool:
-        return self._is_writing_paused or self._buffer_free_bytes <= 0
-
-    def _handle(self, came_s: float, body: Body) -> None:
-        call_id, timeout_ms, sent_ms, request = parse_request(body)
-        if call_id in self._in_flight:
-            raise ProtocolError(f"call ID {call_id} is already in use")
-        sent_s = self._send_times.sent_s(came_s, sent_ms)
-        deadline_s = sent_s + timeout_ms / 1000
-        if deadline_s <= self._loop.time():
-            self._server.requests_expired += 1
-            return
-        node = self._node
-        if not self._has_sent_request:
-            self._has_sent_request = True
-            self._server.on_first_request(node, self)
-        self._in_flight.add(call_id)
-        self._last_id = call_id
-        self._server.requests_in += 1
-        if request is None:
-            me = self._server.identity.node_id
-            self._respond(
-                call_id, NotReady(f"{me} runs an older release that does not support this request")
-            )
-            return
-        self._server.request_sent_s = sent_s
-        try:
-            self._server.handle(node, request, deadline_s, partial(self._respond, call_id))
-        except Exception as error:
-            self._fail(call_id, request, error)
+        if self._is_writing_paused:
+            return True
+        # Unless the writer is blocked, one reply may be written, since nothing would end a pause.
+        return self._unsent_bytes >= self._unsent_bytes_max and bool(self._outbox)
 
     def _respond(self, call_id: int, reply: Reply | DynamoError) -> None:
         if call_id not in self._in_flight:
@@ -299,12 +301,12 @@ class _PeerConnection(PeerConnection):
         if isinstance(reply, DynamoError):
             reply = to_failed(reply)
         try:
-            frame = self._server.encoder.encode_reply(call_id, reply)
+            frame = self._server.encoder.encode(call_id, reply)
         except Exception as error:
             frame = self._encoding_failure_reply(call_id, error)
-        self._buffer_free_bytes -= len(frame)
-        self.write(frame)
-        if self._is_paused:
+        is_latest = call_id == self._last_id and not self._backlog
+        self.write(frame, is_latest and call_id - 1 not in self._in_flight)
+        if self._is_reading_paused:
             self._update_reading()
 
     def _encoding_failure_reply(self, call_id: int, error: Exception) -> Frame:
@@ -320,9 +322,9 @@ class _PeerConnection(PeerConnection):
         else:
             log.error("failed to send a reply", extra={"peer": self._node}, exc_info=error)
         text = f"{self._server.identity.node_id} failed to send its reply: {error}"
-        return self._server.encoder.encode_reply(call_id, to_failed(RequestError(text)))
+        return self._server.encoder.encode(call_id, to_failed(RequestError(text)))
 
-    def _fail(self, call_id: int, request: Request[Any], error: Exception) -> None:
+    def _fail(self, call_id: int, request: Request[Any] | None, error: Exception) -> None:
         if not isinstance(error, DynamoError):
             kind = type(request).__name__
             log.error(
@@ -338,16 +340,10 @@ class _PeerConnection(PeerConnection):
 
     # -- flow control --
 
-    def flush(self) -> None:
-        super().flush()
-        if self._transport is None or self._ended:
-            return
-        free_bytes = self._server.limits.reply_buffer_bytes_max - self._unsent_bytes
-        # Unless the writer is blocked, one reply may be written, since nothing would end a pause.
-        self._buffer_free_bytes = max(free_bytes, 1)
-        if free_bytes < 0 and self._writer.is_blocked:
+    def handle_backpressure(self) -> None:
+        if self._unsent_bytes > self._unsent_bytes_max and self._writer.is_blocked:
             self._is_writing_paused = True
-        if self._is_paused or self._is_writing_paused:
+        if self._is_reading_paused or self._is_writing_paused:
             self._update_reading()
 
     def handle_unblocked(self) -> None:
@@ -358,13 +354,13 @@ class _PeerConnection(PeerConnection):
         """Pause or resume reading, by the numbers of open requests and unread bytes."""
         if self._ended or self._transport is None:
             return
-        if not self._is_paused:
+        if not self._is_reading_paused:
             if self._backlog or self._is_full():
-                self._is_paused = True
+                self._is_reading_paused = True
                 self._transport.pause_reading()
         elif not self._is_resuming and not self._is_reply_buffer_full() and self._is_half_free():
             # Resume in the next event loop iteration. This may run inside a handler that
-            # `_handle_backlog` has called, and that method must not be re-entered.
+            # `handle_frames` has called, and that method must not be re-entered.
             self._is_resuming = True
             self._loop.call_soon(self._resume)
 
@@ -375,9 +371,12 @@ class _PeerConnection(PeerConnection):
 
     def _resume(self) -> None:
         self._is_resuming = False
-        self._handle_backlog()
-        if self._is_paused and not self._backlog and not self._is_full():
-            self._is_paused = False
+        try:
+            self.handle_frames([], self._loop.time())
+        except ProtocolError as error:
+            self.on_protocol_error(error)
+        if self._is_reading_paused and not self._backlog and not self._is_full():
+            self._is_reading_paused = False
             if not self._ended and self._transport is not None:
                 self._transport.resume_reading()
 
@@ -387,7 +386,7 @@ class _PeerConnection(PeerConnection):
             self.abort()
             return
         self._backlog.clear()
-        self.write(self._server.encoder.encode_reply(0, GoAway(self._last_id)))
+        self.write(self._server.encoder.encode(0, GoAway(self._last_id)))
 
     def handle_end(self) -> None:
         if self._handshake_timer is not None:

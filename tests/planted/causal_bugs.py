@@ -119,4 +119,4 @@ def delete_without_primary_is_acknowledged():
 
 
 def overwrite_uses_its_own_clock():
-    return replaced(ClusterTime, "correction_ms", lambda _: lambda _: 0)
+    return replaced(ClusterTime, "with_corrected_time", lambda _: lambda _, value: value)

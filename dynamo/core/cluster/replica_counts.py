@@ -74,6 +74,7 @@ class ReplicaCountOverrides:
 
     Attributes:
         is_changing: the replica count of some bucket does not match its `n_val` yet.
+        table: the counts by key prefix, and whether each is changing. Empty if none is overridden.
     """
 
     def __init__(self, counts: Counts, n_vals: NVals, *, is_moving: bool) -> None:
@@ -86,14 +87,14 @@ class ReplicaCountOverrides:
                 table[prefix] = count, is_behind or (is_moving and count.n != count.former)
         self.is_changing = any(is_changing for _, is_changing in table.values())
         has_changed = any(count.n != count.former for count in counts.values())
-        self._table = table if self.is_changing or has_changed else {}
+        self.table = table if self.is_changing or has_changed else {}
 
     def override_for(self, key: bytes, n: int) -> ReplicaCount | None:
         """The replica count to use for an encoded key instead of the request's `n`.
 
         Returns None if `n` needs no override.
         """
-        if not self._table or (entry := lookup_by_bucket_or_type(self._table, key)) is None:
+        if not self.table or (entry := lookup_by_bucket_or_type(self.table, key)) is None:
             return None
         count, is_changing = entry
         # A request that began before `n_val` changed still asks for the former N.

@@ -52,6 +52,7 @@ class Ring:
         placement: the assignment of partitions to nodes; None before the cluster has one.
         epoch: the placement's epoch; 0 without a placement.
         nodes: the nodes that hold partitions or will, sorted by id.
+        routes: the cache that `add_route` fills.
         units: counts nodes or machines, as quorums do.
     """
 
@@ -66,7 +67,7 @@ class Ring:
         self.placement = placement
         self.epoch = 0 if placement is None else placement.epoch
         self._hash_shift = _HASH_BITS + 1 - partitions.bit_length()
-        self._preference_lists: dict[tuple[int, int, ReplicaCount | None], PreferenceList] = {}
+        self.routes: dict[tuple[int, int, ReplicaCount | None], Route] = {}
         self._partition_groups: dict[tuple[int, ReplicaCount | None], _PartitionGroups] = {}
         self._shared_partitions: dict[tuple[NodeId, int], dict[NodeId, list[int]]] = {}
         self._served_partitions: dict[tuple[NodeId, int], frozenset[int]] = {}
@@ -97,13 +98,15 @@ class Ring:
         `count` is given while the placement still uses a different number of replicas for the keys
         (`replica_counts.py`).
         """
-        try:
-            return self._preference_lists[partition, n, count]
-        except KeyError:
-            made = self._preference_lists[partition, n, count] = self._preference_list(
-                partition, n, count
-            )
-            return made
+        return (
+            self.routes.get((partition, n, count)) or self.add_route(partition, n, count)
+        ).preference
+
+    def add_route(self, partition: int, n: int, count: ReplicaCount | None) -> Route:
+        """Compute and cache the route to all primaries of a `preference_list`."""
+        preference = self._preference_list(partition, n, count)
+        route = Route(preference.slots, preference, self.epoch)
+        return self.routes.setdefault((partition, n, count), route)
 
     def partition_groups(self, n: int, count: ReplicaCount | None = None) -> _PartitionGroups:
         """The partitions, grouped by their primaries and replica sets.

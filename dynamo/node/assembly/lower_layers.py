@@ -6,7 +6,7 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplyingSender
+from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplier
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.flush.guard import FlushAgreementGuard
 from dynamo.node.extensions.flush.lost_flushes import LostFlushCheck
@@ -191,21 +191,22 @@ class LowerLayers:
             epochs,
             self.rollback_check,
             self._lost_flushes,
-            large.send,
+            self.links.peers,
+            large,
             self._handlers,
         )
         self.chunks = ChunkCopier(ctx, view, objects, self.dispatch.send)
-        chunked = ChunkSupplyingSender(ctx, objects, self.dispatch.send, self.chunks)
+        ChunkSupplier(ctx, objects, self.dispatch, self.chunks)
         batches = ReplicaPutBatcher(
             ctx.me,
-            chunked.send,
+            self.dispatch.send,
             state_bytes_max=state_bytes_max,
             repair_bytes=ctx.slow_links.message_bytes,
         )
         self.stragglers = StragglerDetector(
             ctx, view, self.dispatch.send, self.links.peers, self.links.heartbeats
         )
-        self._senders = Senders(chunked.send, batches.send, epochs, self.stragglers)
+        self._senders = Senders(self.dispatch.send, batches.send, epochs, self.stragglers)
 
     def _build_replica(self) -> None:
         ctx = self.ctx

@@ -109,17 +109,14 @@ class ClusterTime(Part):
         clock_ms = 1000 * self._stopwatch_s()
         return int(min(max(self._wall_ms(), clock_ms + low_ms), clock_ms + high_ms))
 
-    def correction_ms(self) -> int:
-        """What to add to this node's wall clock to get the cluster time; usually 0."""
-        low_ms, high_ms = self._agreement.offset
-        own_ms = self._wall_ms() - 1000 * self._stopwatch_s()
-        return 0 if low_ms <= own_ms <= high_ms else int(min(max(own_ms, low_ms), high_ms) - own_ms)
-
     def with_corrected_time(self, value: Value) -> Value:
         """A value that has this node's wall clock time, with the cluster time instead."""
-        if correction_ms := self.correction_ms():
-            return replace(value, modified_at_ms=max(value.modified_at_ms + correction_ms, 0))
-        return value
+        low_ms, high_ms = self._agreement.offset
+        own_ms = self._wall_ms() - 1000 * self._stopwatch_s()
+        if low_ms <= own_ms <= high_ms:
+            return value
+        correction_ms = int(min(max(own_ms, low_ms), high_ms) - own_ms)
+        return replace(value, modified_at_ms=max(value.modified_at_ms + correction_ms, 0))
 
     def majority_lower_bound_ms(self) -> int:
         """A time that a majority of the machines' clocks have passed; 0 if too few reply."""

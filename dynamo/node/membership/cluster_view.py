@@ -424,10 +424,13 @@ class ClusterView:
         """
         ring = self.ring
         overrides = self._overrides or self.replica_count_overrides
-        preference = ring.preference_list(ring.partition_of(key), n, overrides.override_for(key, n))
+        partition = ring.partition_of(key)
+        count = overrides.override_for(key, n) if overrides.table else None
+        whole = ring.routes.get((partition, n, count)) or ring.add_route(partition, n, count)
+        preference = whole.preference
         primaries = preference.primaries
         if self.reachable.issuperset(primaries) and self.lagging.isdisjoint(primaries):
-            return Route(preference.slots, preference, ring.epoch)
+            return whole
         if self._detours_valid_for != (ring, self.reachable, self.lagging):
             self._detours_valid_for = ring, set(self.reachable), set(self.lagging)
             self._detours.clear()

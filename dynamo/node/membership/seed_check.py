@@ -197,7 +197,6 @@ class SeedCheck:
             PeerProcessRegistry(silence_s=math.inf),
             resolve=lambda _node: None,
             rng=self._ctx.rng,
-            on_outcome=lambda _node, _is_ok: None,
             limits=own.limits,
         )
         try:

@@ -1,34 +1,39 @@
 """Sends this node's requests to peers and to itself. `inbound.py` handles incoming requests.
 
-A request to a peer passes through these layers, each of which passes on whatever it does not
-handle:
+A request to a peer takes this path:
 
-    put_batches.py      batches the small writes of one event loop iteration
-    chunked_puts.py     supplies the chunks of a large collection (in `node/extensions/chunks/`)
     dispatch.py         handles the request locally if this node is the receiver
-    large_states.py     splits a large state into parts
-    epochs.py           sends the current placement to an outdated peer, and retries
     rpc/peers.py        finds the connection
     slow_links/         only on a slow link: waits for room on it, and sends a large call in pieces
     rpc/caller.py       frames the request, and turns what comes back into its reply or an error
+
+Three more layers take part only if the request or its reply calls for them (`outgoing.py`):
+
+    chunked_puts.py     supplies the chunks of a large collection (in `node/extensions/chunks/`)
+    large_states.py     sends and fetches a large state in parts
+    epochs.py           sends the current placement to an outdated peer, and retries
 """
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetched
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.peers.hint_wait import HintWait
+from dynamo.node.peers.large_states import LargeStateTransfer
+from dynamo.node.peers.outgoing import OutgoingCall
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Request
+from dynamo.rpc.messages.replicas import ReplicaPut
+from dynamo.rpc.peers import Peers
 from dynamo.storage.objects import ObjectStore
 
 
@@ -46,6 +51,8 @@ class RequestDispatcher:
 
     Attributes:
         awaited_hints: set once it has been built, since it sends requests itself.
+        offer_chunks: sends a peer the new chunks that a write refers to. Also set later.
+        follow_ups: what to do about the replies that do not end a call.
     """
 
     def __init__(
@@ -55,17 +62,22 @@ class RequestDispatcher:
         epochs: EpochSynchroniser,
         rollback_check: RollbackCheck,
         lost_flushes: FlushCheck,
-        to_peer: Send,
+        peers: Peers,
+        large: LargeStateTransfer,
         handlers: Handlers,
     ) -> None:
         self.awaited_hints: HintWait | None = None
-        self._view = view
+        self.offer_chunks: Callable[[OutgoingCall], None] = lambda _call: None
+        self.follow_ups = epochs.follow_ups | large.follow_ups
+        self._me = view.me
         self._epochs = epochs
         self._rollback_check = rollback_check
         self._lost_flushes = lost_flushes
         self._fetcher = objects.fetcher
         self._space = objects.space
-        self._send_to_peer = to_peer
+        self._chunk_cache = objects.chunks.cache
+        self._peers = peers
+        self._large = large
         self._handlers = handlers
         self._loop = asyncio.get_running_loop()
 
@@ -76,10 +88,11 @@ class RequestDispatcher:
         timeout_s: float,
         on_reply: OnReply[Any],
         lane: Lane = Lane.CLIENT,
+        supplies_chunks: bool = True,
     ) -> None:
         """Send a request to a node. For a local read, `on_reply` may run before this returns."""
         rollback_check = self._rollback_check
-        is_mine = node == self._view.me
+        is_mine = node == self._me
         if not rollback_check.has_passed and rollback_check.must_refuse_until_confirmed(
             request, is_taken=is_mine
         ):
@@ -92,10 +105,37 @@ class RequestDispatcher:
             if is_checked and (refusal := lost_flushes.refusal_of(request)):
                 self._loop.call_soon(on_reply, node, refusal)
                 return
-        if not is_mine:
-            self._send_to_peer(node, request, timeout_s, on_reply, lane)
+        now_s = self._loop.time()
+        call = OutgoingCall(
+            node, request, timeout_s, on_reply, lane, now_s, self.follow_ups, supplies_chunks
+        )
+        if is_mine:
+            self._handle_own(call)
             return
-        incoming = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
+        if self._chunk_cache.receivers:
+            self.offer_chunks(call)
+        if type(request) is ReplicaPut and len(request.state) > self._large.plain_bytes_max:
+            self._large.put(call)
+        else:
+            self._peers.send(node, request, timeout_s, call.receive, lane)
+
+    def send_without_chunks(
+        self,
+        node: NodeId,
+        request: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane = Lane.CLIENT,
+    ) -> None:
+        """Like `send`, but a write fails at a replica that lacks its chunks."""
+        self.send(node, request, timeout_s, on_reply, lane, False)
+
+    def _handle_own(self, call: OutgoingCall) -> None:
+        request = call.request
+        # Of the follow-ups, only the one for the chunks of a write concerns this node itself.
+        call.placement_sends_left = 0
+        respond = partial(call.receive if request.is_write else call.on_reply, self._me)
+        incoming = IncomingCall(self._me, call.sent_s + call.timeout_s, respond)
         hints = self.awaited_hints
         if hints and hints.by_holder and hints.delay_read(request, incoming, self._fetch_own):
             return
@@ -106,7 +146,7 @@ class RequestDispatcher:
         try:
             self._fetch_own(request, incoming)
         except DynamoError as error:
-            self._loop.call_soon(on_reply, node, error)
+            self._loop.call_soon(respond, error)
 
     def _fetch_own(self, request: Request[Any], incoming: IncomingCall) -> None:
         if self._fetcher.is_fetch_needed:

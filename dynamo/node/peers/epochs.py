@@ -38,6 +38,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
+from dynamo.node.peers.outgoing import PLACEMENT_SENDS_MAX, FollowUps, OutgoingCall
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, R, Reply, Request
@@ -51,12 +52,6 @@ _T = TypeVar("_T")
 
 LEARN_S_MAX = 2.0
 """Timeout for sending or fetching a placement, including its commit."""
-
-PLACEMENT_SENDS_MAX = 3
-"""How many times one request may trigger sending the placement to an outdated peer.
-
-Once is too few, because the request may first wait for the transfer of an older placement.
-"""
 
 BEHIND_REQUESTS_MAX = 8192
 """The maximum number of requests that may wait for one peer to learn the placement.
@@ -92,6 +87,10 @@ class EpochSynchroniser(Part):
         self._view = view
         self._peers = peers
         self._clock_s = asyncio.get_running_loop().time
+        self.follow_ups: FollowUps = {
+            UnknownEpoch: self._update_peer,
+            StaleEpoch: self._update_self,
+        }
         self._reading_from: set[NodeId] = set()
         self._peers_behind: dict[NodeId, list[Callable[[DynamoError | None], object]]] = {}
         # Waiting for a placement to become durable: the peers that sent it, and local requests.
@@ -112,11 +111,7 @@ class EpochSynchroniser(Part):
             UnknownEpoch: this node must learn a newer placement first.
             StaleEpoch: the sender must learn a newer placement first.
         """
-        fence = request.fence
-        if fence is EpochCheck.NONE:
-            return
-        fields: Any = request  # `fence` says which fields the request has
-        epoch = fields.epoch
+        epoch = getattr(request, "epoch", ANY_EPOCH)
         ring = self._view.ring
         if epoch in (ring.epoch, ANY_EPOCH):
             return
@@ -128,7 +123,8 @@ class EpochSynchroniser(Part):
             raise UnknownEpoch(
                 f"unknown placement epoch {epoch}; the current epoch is {ring.epoch}"
             )
-        match fence:
+        fields: Any = request  # `fence` says which fields the request has
+        match fence := request.fence:
             case EpochCheck.KEY | EpochCheck.KEYS:
                 keys = [fields.key] if fence is EpochCheck.KEY else fields.keys
                 has_changed = any(
@@ -136,7 +132,7 @@ class EpochSynchroniser(Part):
                 )
             case EpochCheck.PARTITION:
                 has_changed = ring.last_change_epoch(fields.partition % ring.partitions) > epoch
-            case EpochCheck.KNOWN | EpochCheck.ALL:
+            case _:
                 has_changed = fence is EpochCheck.ALL
         if has_changed:
             raise StaleEpoch(f"stale placement epoch {epoch}; the current epoch is {ring.epoch}")
@@ -228,54 +224,40 @@ class EpochSynchroniser(Part):
 
         If the peer does not adopt the placement in time, `on_reply` gets `UnknownEpoch`.
         """
-        if getattr(request, "epoch", ANY_EPOCH) != ANY_EPOCH:
-            until_s = self._clock_s() + timeout_s
-            on_reply = partial(
-                self._on_reply, request, lane, until_s, PLACEMENT_SENDS_MAX, on_reply
-            )
-        self._peers.send(node, request, timeout_s, on_reply, lane)
+        call = OutgoingCall(
+            node, request, timeout_s, on_reply, lane, self._clock_s(), self.follow_ups
+        )
+        self._peers.send(node, request, timeout_s, call.receive, lane)
 
-    def _on_reply(
-        self,
-        request: Request[Any],
-        lane: Lane,
-        until_s: float,
-        sends_left: int,
-        on_reply: OnReply[Any],
-        node: NodeId,
-        reply: Reply | DynamoError,
-    ) -> None:
-        if type(reply) is UnknownEpoch and sends_left:
-            again = partial(self._on_reply, request, lane, until_s, sends_left - 1, on_reply)
-            waiting = [partial(self._send_again, node, request, lane, until_s, again)]
+    def _update_self(self, call: OutgoingCall, refusal: StaleEpoch) -> None:
+        self._catch_up(call.node, call.request)
+        call.on_reply(call.node, refusal)
 
-            def told(error: DynamoError | None) -> None:
-                timer.cancel()
-                if waiting:  # runs once: on the reply or the timer, whichever is first
-                    waiting.pop()(error)
-
-            late = UnknownEpoch(f"{node} did not receive the placement in time")
-            timer = asyncio.get_running_loop().call_at(until_s, told, late)
-            self._send_placement(node, told)
+    def _update_peer(self, call: OutgoingCall, refusal: UnknownEpoch) -> None:
+        """Send the placement to a peer that does not know it, and then the request again."""
+        node = call.node
+        if not call.placement_sends_left or getattr(call.request, "epoch", ANY_EPOCH) == ANY_EPOCH:
+            call.on_reply(node, refusal)
             return
-        if type(reply) is StaleEpoch:
-            self._catch_up(node, request)
-        on_reply(node, reply)
+        call.placement_sends_left -= 1
+        waiting = [call]
 
-    def _send_again(
-        self,
-        node: NodeId,
-        request: Request[Any],
-        lane: Lane,
-        until_s: float,
-        on_reply: OnReply[Any],
-        error: DynamoError | None,
-    ) -> None:
-        remaining_s = until_s - self._clock_s()
+        def told(error: DynamoError | None) -> None:
+            timer.cancel()
+            if waiting:  # runs once: on the reply or the timer, whichever is first
+                self._send_again(waiting.pop(), error)
+
+        late = UnknownEpoch(f"{node} did not receive the placement in time")
+        timer = asyncio.get_running_loop().call_at(call.sent_s + call.timeout_s, told, late)
+        self._send_placement(node, told)
+
+    def _send_again(self, call: OutgoingCall, error: DynamoError | None) -> None:
+        node = call.node
+        remaining_s = call.sent_s + call.timeout_s - self._clock_s()
         if error is None and remaining_s > 0:
-            self._peers.send(node, request, remaining_s, on_reply, lane)
+            self._peers.send(node, call.request, remaining_s, call.receive, call.lane)
         else:
-            on_reply(node, error or UnknownEpoch(f"{node} received the placement too late"))
+            call.receive(node, error or UnknownEpoch(f"{node} received the placement too late"))
 
     async def call(self, node: NodeId, request: Request[R], timeout_s: float) -> R:
         """Like `send`, but return the reply. If the node is being dialled, wait for that first.

@@ -1,7 +1,8 @@
 """Checks each request from a peer, and dispatches it to its handler."""
 
 from collections.abc import Callable
-from typing import Any
+from functools import partial
+from typing import Any, Protocol
 
 from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
@@ -16,6 +17,16 @@ from dynamo.node.peers.hint_wait import HintWait
 from dynamo.rpc.messages.base import EpochCheck, Request
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.objects import ObjectStore
+
+
+class FlushGuard(Protocol):
+    """Delays replies while two nodes know of different flushes (`extensions/flush/guard.py`)."""
+
+    def may_delay_reply(self, request: Request[Any], /) -> bool: ...
+
+    def delay_reply_if_flush_missed(
+        self, request: Request[Any], incoming: IncomingCall
+    ) -> IncomingCall: ...
 
 
 class InboundRequestGate:
@@ -34,14 +45,14 @@ class InboundRequestGate:
         awaited_hints: HintWait,
         *,
         delays_read: Callable[[ReplicaGet, IncomingCall, Handler], bool],
-        guard_reply: Callable[[Request[Any], IncomingCall], IncomingCall],
+        flush_guard: FlushGuard,
     ) -> None:
         """Put the checks in front of `handlers`.
 
         `delays_read` returns True if a read has to wait, and then calls the read's handler later.
-        `guard_reply` may wrap an incoming call so that its reply is delayed.
         """
-        self._view = view
+        self._me = view.me
+        self._membership = view.membership
         self._epochs = epochs
         self._rollback_check = rollback_check
         self._lost_flushes = lost_flushes
@@ -52,37 +63,42 @@ class InboundRequestGate:
         self._handlers = handlers
         self._awaited_hints = awaited_hints
         self._delays_read = delays_read
-        self._guard_reply = guard_reply
+        self._flush_guard = flush_guard
+        self._after_wait = partial(self.handle, has_waited=True)
+        self._after_fetch = partial(self.handle, has_waited=True, is_fetched=True)
 
-    def handle(self, request: Request[Any], incoming: IncomingCall) -> None:
-        """Handle a peer's request. An error raised here is sent as the reply."""
-        hints = self._awaited_hints
-        if hints.by_holder and hints.delay_read(request, incoming, self._fetch):
-            return
-        if not (
-            self._space.is_near
-            and defer_if_space_short(self._space, request, incoming, self._fetch)
-        ):
-            self._fetch(request, incoming)
+    def handle(
+        self,
+        request: Request[Any],
+        incoming: IncomingCall,
+        has_waited: bool = False,
+        is_fetched: bool = False,
+    ) -> None:
+        """Handle a peer's request. An error raised here is sent as the reply.
 
-    def _fetch(self, request: Request[Any], incoming: IncomingCall) -> None:
-        if type(request) is ReplicaGet and self._delays_read(request, incoming, self._fetch):
-            return
-        if self._fetcher.is_fetch_needed:
-            handle_when_fetched(self._fetcher, request, incoming, self._answer)
-        else:
-            self._answer(request, incoming)
-
-    def _answer(self, request: Request[Any], incoming: IncomingCall) -> None:
-        peer = incoming.node
-        if self._view.is_removed(peer):
+        A request that has to wait comes here again afterwards, so the checks follow all waits.
+        """
+        if not has_waited:
+            hints = self._awaited_hints
+            if hints.by_holder and hints.delay_read(request, incoming, self._after_wait):
+                return
+            space = self._space
+            if space.is_near and defer_if_space_short(space, request, incoming, self._after_wait):
+                return
+        if not is_fetched:
+            if type(request) is ReplicaGet and self._delays_read(
+                request, incoming, self._after_wait
+            ):
+                return
+            if self._fetcher.is_fetch_needed:
+                handle_when_fetched(self._fetcher, request, incoming, self._after_fetch)
+                return
+        if (peer := incoming.node) in self._membership.removed:
             raise NotReady(f"{peer} was removed from the cluster")
         if request.is_write and self._own_record.removed:
-            raise NotReady(f"{self._view.me} was removed from the cluster")
+            raise NotReady(f"{self._me} was removed from the cluster")
         if not self._restore.is_accepted and request.fence is not EpochCheck.NONE:
-            raise NotReady(
-                f"the backup of {self._view.me} may not match the backups of the other nodes"
-            )
+            raise NotReady(f"the backup of {self._me} may not match the backups of the other nodes")
         if not self._rollback_check.has_passed and self._rollback_check.must_refuse_until_confirmed(
             request, is_taken=True
         ):
@@ -91,4 +107,6 @@ class InboundRequestGate:
         lost_flushes = self._lost_flushes
         if not lost_flushes.has_passed and (refusal := lost_flushes.refusal_of(request)):
             raise refusal
-        self._handlers[type(request)](request, self._guard_reply(request, incoming))
+        if self._flush_guard.may_delay_reply(request):
+            incoming = self._flush_guard.delay_reply_if_flush_missed(request, incoming)
+        self._handlers[type(request)](request, incoming)

@@ -32,6 +32,7 @@ from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.calls import DONE, Send
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
+from dynamo.node.peers.outgoing import FollowUps, OutgoingCall
 from dynamo.node.transfers.staging import TRANSFER_BYTES_MAX, StagingArea
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.connection import BYTES_PER_S_MIN as BYTES_PER_S_MIN
@@ -66,7 +67,7 @@ class SizeCheckedCallback(partial[None]):
 
 
 class LargeStateTransfer:
-    """Sends requests to peers, and splits states that are too large for one message."""
+    """Sends and fetches the states that are larger than `plain_bytes_max`."""
 
     def __init__(
         self,
@@ -76,7 +77,7 @@ class LargeStateTransfer:
         timeout_s_max: float,
         can_split_repairs: Callable[[NodeId], bool] = lambda _node: False,
     ) -> None:
-        """Wrap `send`.
+        """Create the transfer.
 
         Args:
             send: sends a request to a peer.
@@ -87,26 +88,12 @@ class LargeStateTransfer:
         self._send = send
         self._can_split_repairs = can_split_repairs
         self._part_bytes_max = part_bytes_max
-        self._plain_bytes_max = min(part_bytes_max, USUAL_TIMEOUT_BYTES_MAX)
+        self.plain_bytes_max = min(part_bytes_max, USUAL_TIMEOUT_BYTES_MAX)
+        self.follow_ups: FollowUps = dict.fromkeys(
+            (LargeCopyReply, LargeCopyAfterHintWait), self._fetch_parts
+        )
         self._timeout_s_max = timeout_s_max
         self._numbers: Iterator[int] = count(1)
-
-    def send(
-        self,
-        node: NodeId,
-        request: Request[Any],
-        timeout_s: float,
-        on_reply: OnReply[Any],
-        lane: Lane = Lane.CLIENT,
-    ) -> None:
-        """Send a request to a peer. `on_reply` is called once, as if there was only one message."""
-        if type(request) is ReplicaPut:
-            if len(request.state) > self._plain_bytes_max:
-                self._put(node, request, timeout_s, on_reply, lane)
-                return
-        elif type(request) is ReplicaGet:
-            on_reply = self._fetch_parts_if_large(request, timeout_s, on_reply, lane)
-        self._send(node, request, timeout_s, on_reply, lane)
 
     def fits_one_message(self, state: bytes) -> bool:
         """Whether an encoded state is small enough to be sent in one message."""
@@ -134,20 +121,16 @@ class LargeStateTransfer:
 
     # -- writing ---------------------------------------------------------------------------------
 
-    def _put(
-        self,
-        node: NodeId,
-        request: ReplicaPut,
-        timeout_s: float,
-        on_reply: OnReply[Any],
-        lane: Lane,
-    ) -> None:
-        key, state, stands_in_for, epoch, stamp = astuple(request)
-        timeout_s = self._timeout_s(timeout_s, len(state))
+    def put(self, call: OutgoingCall) -> None:
+        """Send a `ReplicaPut`. The call gets one reply, as if there was only one message."""
+        node = call.node
+        key, state, stands_in_for, epoch, stamp = astuple(call.request)
+        timeout_s = self._timeout_s(call.timeout_s, len(state))
+        call.placement_sends_left = 0  # each message is retried by itself
         if self.fits_one_message(state) or (
-            lane is Lane.BACKGROUND and self._can_split_repairs(node)
+            call.lane is Lane.BACKGROUND and self._can_split_repairs(node)
         ):
-            self._send(node, request, timeout_s, on_reply, lane)
+            self._send(node, call.request, timeout_s, call.receive, call.lane)
             return
         until_s = _now_s() + timeout_s
         number = next(self._numbers)
@@ -159,7 +142,7 @@ class LargeStateTransfer:
                 if isinstance(reply, Done) and end < len(state):
                     send_part(end)
                 else:
-                    on_reply(node, reply)
+                    call.receive(node, reply)
 
             data = state[offset:end]
             part = ReplicaPutPart(
@@ -171,32 +154,22 @@ class LargeStateTransfer:
 
     # -- reading ---------------------------------------------------------------------------------
 
-    def _fetch_parts_if_large(
-        self, request: ReplicaGet, timeout_s: float, on_reply: OnReply[Any], lane: Lane
-    ) -> OnReply[Any]:
-        """Wrap a read's `on_reply` so that it runs only after a large state is fully fetched."""
-
-        def received(node: NodeId, reply: Reply | DynamoError) -> None:
-            if type(reply) is not LargeCopyReply and type(reply) is not LargeCopyAfterHintWait:
-                on_reply(node, reply)
-                return
-            if type(on_reply) is SizeCheckedCallback and not on_reply.accepts_size(
-                reply.size_bytes
-            ):
-                on_reply(node, Overloaded("the read has to wait for memory"))
-                return
-            fetch_s = self._timeout_s(timeout_s, reply.size_bytes)
-            # The last part confirms the earlier ones, so a repair needs only a limit for each part.
-            if lane is Lane.BACKGROUND:
-                send_part = partial(self._send_repair, node, fetch_s)
-            else:
-                send_part = partial(self._send_until, node, _now_s() + fetch_s)
-            on_fetched = on_reply
-            if type(reply) is LargeCopyAfterHintWait:
-                on_fetched = partial(_add_awaited_hints, reply.awaited_hints, on_reply)
-            self._fetch(send_part, request, READS_MAX, on_fetched)
-
-        return received
+    def _fetch_parts(self, call: OutgoingCall, reply: LargeCopyReply) -> None:
+        """Fetch the state whose size a peer has given in reply to a `ReplicaGet`."""
+        node = call.node
+        on_reply = call.on_reply
+        if type(on_reply) is SizeCheckedCallback and not on_reply.accepts_size(reply.size_bytes):
+            on_reply(node, Overloaded("the read has to wait for memory"))
+            return
+        fetch_s = self._timeout_s(call.timeout_s, reply.size_bytes)
+        # The last part confirms the earlier ones, so a repair needs only a limit for each part.
+        if call.lane is Lane.BACKGROUND:
+            send_part = partial(self._send_repair, node, fetch_s)
+        else:
+            send_part = partial(self._send_until, node, _now_s() + fetch_s)
+        if type(reply) is LargeCopyAfterHintWait:
+            on_reply = partial(_add_awaited_hints, reply.awaited_hints, on_reply)
+        self._fetch(send_part, call.request, READS_MAX, on_reply)
 
     def _fetch(
         self,

@@ -7,7 +7,6 @@ peers -- network -- server    each node sends its requests on connections that i
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
 
 from dynamo.core.cluster.failure_detector import FailureDetector, PeerStatus
 from dynamo.core.cluster.levels import ReleaseInfo
@@ -20,16 +19,15 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.heartbeats import Heartbeats
-from dynamo.node.part import Handlers, HandlerTable, IncomingCall, Job, Part, immediate_handler
+from dynamo.node.part import Handlers, HandlerTable, Job, Part, immediate_handler
 from dynamo.node.peers.seed_discovery import SeedDiscovery
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, ClusterHandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.link import REDIAL_S_MAX, REDIALS_AT_ONCE
-from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.membership import GossipCompare, GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.peers import Peers
-from dynamo.rpc.server import Respond, RpcServer, ServerLimits
+from dynamo.rpc.server import RpcServer, ServerLimits
 from dynamo.rpc.wire import Wire
 
 PAUSE_S = 1.0
@@ -92,7 +90,6 @@ class PeerLinks(Part):
             self.instances,
             resolve=self._resolve,
             rng=ctx.rng,
-            on_outcome=self._on_outcome,
             on_connected=self._on_connected,
             on_lost=lambda node: self.heartbeats.on_disconnected(node),
             limits=PeersLimits(
@@ -108,7 +105,7 @@ class PeerLinks(Part):
             wire,
             identity,
             self.instances,
-            self._handle,
+            self.served,
             limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
         )
         self.server.on_hello = self.peers.on_hello
@@ -120,6 +117,8 @@ class PeerLinks(Part):
         self.heartbeats = Heartbeats(
             ctx, view, self.peers, self.detector, lambda: self.server.callers
         )
+        self.peers.on_answer = self.detector.on_sign_of_life
+        self.peers.on_failure = self.heartbeats.probe_until_answered
         self.gossip = Gossip(ctx, view, self.peers, candidates=self._wanted_peers)
         self.heartbeats.on_opinion.append(
             lambda node, status: self.gossip.on_peer_status(node, is_up=status is PeerStatus.UP)
@@ -252,19 +251,7 @@ class PeerLinks(Part):
         self._dials[node] += 1
         return known[self._dials[node] % len(known)] if known else None
 
-    def _handle(
-        self, peer: NodeId, request: Request[Any], deadline_s: float, respond: Respond
-    ) -> None:
-        incoming = IncomingCall(peer, deadline_s, respond, self.server.request_sent_s)
-        self.served[type(request)](request, incoming)
-
     def _on_connected(self, node: NodeId) -> None:
         self.heartbeats.on_connected(node)
         # Send a heartbeat immediately: a starting peer waits for a first request from this node.
         self.peers.send(node, Heartbeat(), HANDSHAKE_S_MAX, lambda _node, _reply: None)
-
-    def _on_outcome(self, node: NodeId, ok: bool) -> None:
-        if ok:
-            self.detector.on_sign_of_life(node, self._clock_s())
-        else:
-            self.heartbeats.probe_until_answered(node)

@@ -49,6 +49,7 @@ class BatchRequestHandler(Part):
         """
         self._on_backlog = on_backlog
         self._replica = replica
+        self._conditions = replica.conditions
         self._outcome = replica.record_commit_and_get_reply
         self._objects = objects
         self._counters = counters
@@ -79,7 +80,7 @@ class BatchRequestHandler(Part):
         if request.ballots:
             _check(request.keys, request.ballots)
             for at, ballot in enumerate(request.ballots):
-                if not self._replica.admits_read(request.keys[at], ballot):
+                if ballot and not self._conditions.admits_read(request.keys[at], ballot):
                     copies[at] = None
         for data in copies:
             if data is None or len(data) > room_bytes:
@@ -88,7 +89,7 @@ class BatchRequestHandler(Part):
             room_bytes -= len(data)
             found.append(data)
         if request.reports_promises:
-            return CopiesReply(found, skipped, *self._replica.promises_for(request.keys))
+            return CopiesReply(found, skipped, *self._conditions.promises_for(request.keys))
         return CopiesReply(found, skipped)
 
     def put(self, request: ReplicaPuts | HintPuts, respond: Respond) -> None:
@@ -110,7 +111,8 @@ class BatchRequestHandler(Part):
         if self._objects.has_free_space:
             with suppress(DynamoError):
                 for key, stamp in zip(request.keys, request.stamps, strict=False):
-                    self._replica.check_ballot(key, stamp)
+                    if stamp:
+                        self._conditions.check_write(key, stamp)
                 states = zip(request.keys, request.states, strict=True)
                 self._objects.merge_batch(states, lambda error: respond(self._outcome(error)))
                 if request.epoch == ANY_EPOCH and len(request.keys) >= _BACKLOG_KEYS_MIN:
@@ -147,8 +149,8 @@ class BatchRequestHandler(Part):
 
         for position, key in enumerate(request.keys):
             try:
-                if request.stamps:
-                    self._replica.check_ballot(key, request.stamps[position])
+                if request.stamps and (stamp := request.stamps[position]):
+                    self._conditions.check_write(key, stamp)
                 merge(key, request.states[position], partial(ended, position))
             except DynamoError as error:
                 ended(position, error)

@@ -5,7 +5,7 @@ immediately or from a commit callback. No tasks are created, which keeps replica
 """
 
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import repeat
 from typing import Protocol
@@ -66,12 +66,16 @@ class BallotChecker(Protocol):
 
 
 class Replica(Part):
-    """This node's copies, and the hints that it holds for other nodes."""
+    """This node's copies, and the hints that it holds for other nodes.
+
+    Attributes:
+        stalled_keys: returns those of some keys that have a write waiting for a stalled disk.
+    """
 
     def __init__(
         self, ctx: NodeContext, time: ClusterTime, stores: Stores, conditions: BallotChecker
     ) -> None:
-        self._conditions = conditions
+        self.conditions = conditions
         self.fetcher = stores.objects.fetcher
         self.chunks = stores.objects.chunks
         self.space = stores.objects.space
@@ -86,6 +90,9 @@ class Replica(Part):
         self._may_lack = stores.may_have_lost
         self._takes_writes = True
         self._stalled_s = serve_uncommitted_after_s(ctx.config.hedge_delay_s)
+        self.stalled_keys = partial(
+            stores.objects.keys_with_stalled_writes, delay_s=self._stalled_s
+        )
         self._stalled_bytes_max = min(USUAL_TIMEOUT_BYTES_MAX, ctx.config.siblings_bytes_max)
 
     def handlers(self) -> Handlers:
@@ -139,7 +146,8 @@ class Replica(Part):
             respond(self.record_commit_and_get_reply(error))
 
         self.check_accepts_writes()
-        self.check_ballot(request.key, request.stamp)
+        if request.stamp:
+            self.conditions.check_write(request.key, request.stamp)
         self._counters.vnode_puts += 1
         if request.stands_in_for:
             self._merge_hint(_primary_of(request), request.key, request.state, stored)
@@ -160,19 +168,6 @@ class Replica(Part):
     def _merge_hint(self, primary: NodeId, key: bytes, state: bytes, on_done: OnDone) -> None:
         _check_has_no_chunks(state)
         self._hints.merge(primary, key, state, self._wall_ms(), on_done)
-
-    def check_ballot(self, key: bytes, stamp: bytes) -> None:
-        """Raise if this replica must reject a write with this Paxos stamp, if any."""
-        if stamp:
-            self._conditions.check_write(key, stamp)
-
-    def admits_read(self, key: bytes, ballot: bytes) -> bool:
-        """Whether a read with this Paxos ballot may be served; True if it has none."""
-        return not ballot or self._conditions.admits_read(key, ballot)
-
-    def promises_for(self, keys: Sequence[bytes]) -> tuple[list[bytes], int]:
-        """The Paxos term that is promised for each key, and the floor for plain SETs."""
-        return self._conditions.promises_for(keys)
 
     def check_space_for_hint(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is space for a hint now.
@@ -220,7 +215,7 @@ class Replica(Part):
             BallotTooLow: the read's Paxos ballot is below what this replica has promised.
             StorageError: the disk cannot be read.
         """
-        if not self.admits_read(request.key, request.ballot):
+        if request.ballot and not self.conditions.admits_read(request.key, request.ballot):
             raise BallotTooLow
         key = request.key
         hint_for = _primary_of(request) if request.stands_in_for else None
@@ -237,10 +232,6 @@ class Replica(Part):
         state = self.newest_copy(key)
         is_large = len(state) > self._stalled_bytes_max or root_chunk_ids_in_encoded(state)
         return None if is_large else state
-
-    def stalled_keys(self, keys: Sequence[bytes]) -> Collection[bytes]:
-        """Those of `keys` whose copies lack a write that is waiting for a stalled disk."""
-        return self._objects.keys_with_stalled_writes(keys, self._stalled_s)
 
     def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
         """This node's state of a key, or only its clock; `MISSING` if it holds none.

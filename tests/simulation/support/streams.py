@@ -25,9 +25,11 @@ def count_requests(monkeypatch):
     counted = IncomingCall()
     handle = InboundRequestGate.handle
 
-    def count(inbound, request, *others):
-        counted[type(request)] += 1
-        handle(inbound, counted.change(request), *others)
+    def count(inbound, request, incoming, **waits):
+        if not waits:
+            counted[type(request)] += 1
+            request = counted.change(request)
+        handle(inbound, request, incoming, **waits)
 
     monkeypatch.setattr(InboundRequestGate, "handle", count)
     return counted

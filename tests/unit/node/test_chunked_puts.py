@@ -5,8 +5,10 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 from dynamo.errors import ChunksMissing, OutcomeUnknown, Overloaded
-from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplyingSender
+from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplier
+from dynamo.node.peers.outgoing import OutgoingCall
 from dynamo.node.peers.put_batches import join_batch_replies
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.replicas import ReplicaPuts
 from tests.unit.node.replicas import N1, N2, Replicas
 from tests.unit.storage.samples import Opened
@@ -18,12 +20,20 @@ async def test_rejected_resend_keeps_outcome_of_first_attempt():
     copier = SimpleNamespace(
         running_copy_age_s=lambda *_: 0, lift_rate_limit=lambda *_: None, copy_chunks_to=AsyncMock()
     )
-    puts = ChunkSupplyingSender(
-        replicas.context(N1, tasks=tasks), Opened().store, replicas.send, copier
+    dispatch = SimpleNamespace(follow_ups={}, send_without_chunks=replicas.send)
+    context = replicas.context(N1, tasks=tasks)
+    ChunkSupplier(context, Opened().store, dispatch, copier)
+    call = OutgoingCall(
+        N2,
+        ReplicaPuts([b"large", b"small"], [b"", b""], 1),
+        timeout_s=60,
+        on_reply=lambda _, reply: replies.put_nowait(reply),
+        lane=Lane.CLIENT,
+        sent_s=asyncio.get_running_loop().time(),
+        follow_ups=dispatch.follow_ups,
+        supplies_chunks=True,
     )
-    batch = ReplicaPuts([b"large", b"small"], [b"", b""], 1)
-    puts.send(N2, batch, 60, lambda _, reply: replies.put_nowait(reply))
-    replicas.answer(N2, join_batch_replies([ChunksMissing(), OutcomeUnknown("the disk failed")]))
+    call.receive(N2, join_batch_replies([ChunksMissing(), OutcomeUnknown("the disk failed")]))
     await replicas.until([N2])
     replicas.answer(N2, Overloaded("busy"))
     assert (await replies.get()).definite == [True, False]

@@ -42,7 +42,7 @@ from tests.unit.old_data.directories import (
     start,
     stored_facts,
 )
-from tests.unit.rpc.harness import N2, OpenGate, PortWire, identity
+from tests.unit.rpc.harness import N2, OpenGate, PortWire, handlers_of, identity
 
 CARTS = Bucket(b"default", b"carts")
 CACHE = Bucket(b"cache", b"pages")
@@ -65,7 +65,7 @@ async def running_member(*, can, at, level, born_ms=BORN_MS, cluster=CLUSTER):
         respond(GossipFacts([encode_fact(level_fact(level))]))
 
     wire = PortWire()
-    server = RpcServer(wire, party, instances, handle)
+    server = RpcServer(wire, party, instances, handlers_of(handle))
     await server.start(Address("127.0.0.1", 0))
     try:
         yield Address("127.0.0.1", wire.port), announced

@@ -12,14 +12,14 @@ from dynamo.core.cluster.lineage import Lineage
 from dynamo.core.cluster.membership import MemberRecord
 from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import Address, NodeId
-from dynamo.rpc.caller import PeersLimits
+from dynamo.rpc.caller import OutgoingConnections, PeersLimits
 from dynamo.rpc.frames import encode_frame
 from dynamo.rpc.handshake import ClusterHandshakeParty, encode_welcome
 from dynamo.rpc.instances import PeerProcessRegistry
-from dynamo.rpc.messages.base import Done, Reply, Request
+from dynamo.rpc.messages.base import REQUESTS, Done, Reply, Request
 from dynamo.rpc.messages.membership import GossipOffer
 from dynamo.rpc.peers import Peers
-from dynamo.rpc.server import Handle, Respond, RpcServer, ServerLimits
+from dynamo.rpc.server import Handlers, Respond, RpcServer, ServerLimits
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory, TcpWire, Wire
 
 N1 = NodeId("n1")
@@ -107,6 +107,17 @@ class PortWire(TcpWire):
         return Address("127.0.0.1", self.port)
 
 
+Handle = Callable[[NodeId, Request, float, Respond], None]
+
+
+def handlers_of(handle: Handle) -> Handlers:
+    """Handlers that pass every type of request to `handle`, with its peer and its deadline."""
+    return dict.fromkeys(
+        REQUESTS.values(),
+        lambda request, call: handle(call.node, request, call.deadline_s, call.respond),
+    )
+
+
 def answer_done(_node: NodeId, _request: Request, _deadline_s: float, respond: Respond) -> None:
     respond(Done())
 
@@ -154,7 +165,9 @@ async def serving(
 ) -> AsyncIterator[tuple[RpcServer, PortWire]]:
     wire = wire or PortWire()
     instances = PeerProcessRegistry(SILENCE_S)
-    server = RpcServer(wire, me or identity(N2), instances, handle, limits=limits or ServerLimits())
+    server = RpcServer(
+        wire, me or identity(N2), instances, handlers_of(handle), limits=limits or ServerLimits()
+    )
     await server.start(Address("127.0.0.1", 0))
     try:
         yield server, wire
@@ -168,8 +181,9 @@ class Seen:
     def __init__(self) -> None:
         self.events: list[tuple[str, NodeId]] = []
 
-    def outcome(self, node: NodeId, ok: bool) -> None:
-        self.events.append(("ok" if ok else "bad", node))
+    def watch(self, connections: OutgoingConnections) -> None:
+        connections.on_answer = lambda node, _now_s: self.events.append(("ok", node))
+        connections.on_failure = lambda node: self.events.append(("bad", node))
 
     def connected(self, node: NodeId) -> None:
         self.events.append(("connected", node))
@@ -195,11 +209,11 @@ async def peering(
         PeerProcessRegistry(SILENCE_S),
         resolve=addresses.get,
         rng=random.Random(1),
-        on_outcome=seen.outcome,
         on_connected=seen.connected,
         on_lost=seen.lost,
         limits=limits or PeersLimits(),
     )
+    seen.watch(peers)
     peers.keep_connected_to(addresses)
     try:
         yield peers

@@ -1,6 +1,7 @@
 """One dialled connection over a transport in memory."""
 
 import asyncio
+import itertools
 from collections.abc import Callable
 
 import msgpack
@@ -35,7 +36,8 @@ ENCODER = FrameEncoder(MIB)
 class Owner(OutgoingConnections):
     def __init__(self, limits: PeersLimits) -> None:
         self.seen = Seen()
-        super().__init__(identity(N1), PeerProcessRegistry(SILENCE_S), limits, self.seen.outcome)
+        super().__init__(identity(N1), PeerProcessRegistry(SILENCE_S), limits)
+        self.seen.watch(self)
 
     def on_connection_lost(self, caller: OutgoingConnection) -> None:
         self.seen.lost(caller.node)
@@ -63,7 +65,7 @@ def sent(transport: MemoryTransport) -> list[int]:
 
 
 def reply(call_id: int) -> bytes:
-    return ENCODER.encode_reply(call_id, Done())
+    return ENCODER.encode(call_id, Done())
 
 
 async def test_caller_sends_hello_and_waits_for_welcome() -> None:
@@ -163,6 +165,22 @@ async def test_a_reply_read_after_the_deadline_is_ignored(monkeypatch: pytest.Mo
     caller.abort()
 
 
+async def test_calls_are_sent_at_once_only_while_they_do_not_overlap() -> None:
+    caller, transport, _ = connected()
+    call_ids = itertools.count(1)
+    sent_at_once = []
+    for call_count in (1, 1, 1, 2, 2, 1, 1):
+        transport.writes.clear()
+        for _ in range(call_count):
+            caller.send(Heartbeat(), 5.0, Outcomes())
+        sent_at_once.append(len(sent(transport)))
+        await tick()
+        for _ in range(call_count):
+            caller.data_received(reply(next(call_ids)))
+    assert sent_at_once == [0, 1, 1, 1, 0, 0, 1]
+    caller.abort()
+
+
 async def test_calls_in_one_tick_share_one_write() -> None:
     caller, transport, owner = connected()
     outcomes = Outcomes()
@@ -191,7 +209,7 @@ async def test_replies_match_calls_in_any_order() -> None:
         caller.send(Heartbeat(), 5.0, note(number))
     caller.send(ReplicaGet(b"k", "", False), 5.0, note(3))
     await tick()
-    caller.data_received(ENCODER.encode_reply(3, CopyReply(b"x")) + reply(1))
+    caller.data_received(ENCODER.encode(3, CopyReply(b"x")) + reply(1))
     caller.data_received(reply(2))
     assert got == [(3, CopyReply(b"x")), (1, Done()), (2, Done())]
     # One outcome for all replies that arrive together.
@@ -405,8 +423,8 @@ async def test_callback_may_send_and_abort() -> None:
     await tick()
     caller.data_received(reply(1))
     await tick()
-    assert outcomes.kinds == [PeerUnreachable, PeerUnreachable]
-    assert sent(transport) == [1]
+    assert outcomes.kinds == [PeerLost, PeerUnreachable]
+    assert sent(transport) == [1, 2]
 
 
 async def test_abort_cancels_timer(monkeypatch) -> None:

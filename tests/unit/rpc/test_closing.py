@@ -18,6 +18,7 @@ async def test_drain_answers_active_calls_and_rejects_new_ones():
         peers.send(N2, Heartbeat(), PATIENCE_S, outcomes)  # crosses the news on the wire
         await until(lambda: outcomes)
         peers.send(N2, Heartbeat(), PATIENCE_S, outcomes)
+        await until(lambda: len(outcomes) == 2)
         held.answer_all()
         await draining
         await until(lambda: not peers.connected_peers)

@@ -23,7 +23,7 @@ from dynamo.rpc.messages.base import Failed
 
 
 def across(error: DynamoError) -> DynamoError:
-    _, reply = parse_reply(FrameEncoder(2**20).encode_reply(1, to_failed(error))[4:])
+    _, reply = parse_reply(FrameEncoder(2**20).encode(1, to_failed(error))[4:])
     assert isinstance(reply, Failed)
     return to_error(reply)
 

@@ -136,16 +136,14 @@ def test_frame_limit_can_be_raised_between_frames() -> None:
 
 @given(requests(), st.integers(0, 2**63), st.integers(0, 2**31), st.integers(0, 2**40))
 def test_request_round_trips(request: Request, call_id: int, timeout_ms: int, sent_ms: int) -> None:
-    [body] = FrameDecoder(MIB).feed(
-        FrameEncoder(MIB).encode_request(call_id, request, timeout_ms, sent_ms)
-    )
+    [body] = FrameDecoder(MIB).feed(FrameEncoder(MIB).encode(call_id, request, timeout_ms, sent_ms))
     assert parse_request(body) == (call_id, timeout_ms, sent_ms, request)
     assert type(parse_request(body)[3]) is type(request)
 
 
 @given(replies(), st.integers(0, 2**63))
 def test_reply_round_trips(reply: Reply, call_id: int) -> None:
-    [body] = FrameDecoder(MIB).feed(FrameEncoder(MIB).encode_reply(call_id, reply))
+    [body] = FrameDecoder(MIB).feed(FrameEncoder(MIB).encode(call_id, reply))
     assert parse_reply(body) == (call_id, reply)
     assert type(parse_reply(body)[1]) is type(reply)
 
@@ -163,7 +161,7 @@ def test_arbitrary_body_raises_only_protocol_error(body: bytes) -> None:
 def test_corrupt_request_raises_only_protocol_error(
     request: Request, place: int, byte: int, drop: bool
 ) -> None:
-    body = bytearray(FrameEncoder(MIB).encode_request(7, request, 1000, 0)[4:])
+    body = bytearray(FrameEncoder(MIB).encode(7, request, 1000, 0)[4:])
     place %= len(body)
     body[place : place + 1] = b"" if drop else bytes([byte])
     try:
@@ -273,25 +271,25 @@ def test_list_above_limit_is_rejected() -> None:
 
 def test_maximum_length_list_round_trips() -> None:
     facts = GossipFacts([b""] * LIST_LEN_MAX)
-    assert parse_reply(FrameEncoder(MIB).encode_reply(1, facts)[4:]) == (1, facts)
+    assert parse_reply(FrameEncoder(MIB).encode(1, facts)[4:]) == (1, facts)
 
 
 def test_encoder_enforces_decoder_limits() -> None:
     encoder = FrameEncoder(MIB)
     with pytest.raises(BadRequest):
-        encoder.encode_request(1, ReplicaPut(b"k", bytes(MIB), ""), 1000, 0)
+        encoder.encode(1, ReplicaPut(b"k", bytes(MIB), ""), 1000, 0)
     with pytest.raises(BadRequest):
-        encoder.encode_reply(1, GossipFacts([b""] * (LIST_LEN_MAX + 1)))
+        encoder.encode(1, GossipFacts([b""] * (LIST_LEN_MAX + 1)))
 
 
 def test_an_encoder_works_after_an_error() -> None:
     encoder = FrameEncoder(MIB)
-    good = encoder.encode_request(2, Heartbeat(), 1000, 0)
+    good = encoder.encode(2, Heartbeat(), 1000, 0)
     with pytest.raises(ValueError):
-        encoder.encode_request(1, ReplicaPut(b"k" * 100, b"s", "\udc80"), 1000, 0)
+        encoder.encode(1, ReplicaPut(b"k" * 100, b"s", "\udc80"), 1000, 0)
     with pytest.raises(BadRequest):
-        encoder.encode_request(1, ReplicaPut(b"k", bytes(2 * MIB), ""), 1000, 0)
-    assert encoder.encode_request(2, Heartbeat(), 1000, 0) == good
+        encoder.encode(1, ReplicaPut(b"k", bytes(2 * MIB), ""), 1000, 0)
+    assert encoder.encode(2, Heartbeat(), 1000, 0) == good
 
 
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 501 Not Implemented", b"-ERR Protocol error"])
@@ -302,7 +300,7 @@ def test_client_port_response_suggests_rpc_port(answer):
 
 def test_large_state_is_framed_without_a_copy():
     request = ReplicaPut(b"k", bytes(MIB // 2), "")
-    frame = FrameEncoder(MIB).encode_request(7, request, 1000, 0)
+    frame = FrameEncoder(MIB).encode(7, request, 1000, 0)
     assert any(piece is request.state for piece in frame.pieces)
     [body] = FrameDecoder(MIB).feed(b"".join(frame.pieces))
     assert parse_request(body) == (7, 1000, 0, request)

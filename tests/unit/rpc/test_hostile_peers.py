@@ -31,7 +31,7 @@ from tests.unit.rpc.harness import (
 
 ENCODER = FrameEncoder(2**20)
 HELLO = encode_hello(identity(N3), N2)
-PUT = ENCODER.encode_request(1, ReplicaPut(b"key", b"state" * 10, ""), 1000, 0)
+PUT = ENCODER.encode(1, ReplicaPut(b"key", b"state" * 10, ""), 1000, 0)
 
 
 def streams() -> st.SearchStrategy[bytes]:
@@ -102,7 +102,7 @@ async def answering(data: bytes) -> AsyncIterator[Address]:
     st.one_of(
         st.binary(max_size=100),
         st.binary(max_size=40).map(encode_frame),
-        st.integers(0, 3).map(lambda call_id: ENCODER.encode_reply(call_id, CopyReply(b"x"))),
+        st.integers(0, 3).map(lambda call_id: ENCODER.encode(call_id, CopyReply(b"x"))),
     ),
 )
 def test_garbage_reply_does_not_affect_other_peers(greets: bool, data: bytes) -> None:

@@ -38,11 +38,8 @@ def test_released_message_keeps_its_number_and_field_positions(number):
     message = parsed(number, fields)
     assert type(message).__name__ == name
     assert (",".join(message.__struct_fields__[: len(fields)]) or "-") == names
-    encoder = FrameEncoder(2**20)
-    if number in REQUESTS:
-        frame = encoder.encode_request(1, message, 1, 0)
-    else:
-        frame = encoder.encode_reply(1, message)
+    times_ms = (1, 0) if number in REQUESTS else ()
+    frame = FrameEncoder(2**20).encode(1, message, *times_ms)
     [body] = FrameDecoder(2**20).feed(frame)
     assert msgpack.unpackb(body)[-1][: len(fields)] == fields
 

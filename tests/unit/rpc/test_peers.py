@@ -8,6 +8,7 @@ import sys
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from unittest.mock import Mock
 
 import pytest
 
@@ -502,13 +503,9 @@ async def test_a_failing_hook_does_not_end_the_link(caplog: pytest.LogCaptureFix
 
 
 async def test_failed_link_is_recreated_by_next_call(caplog: pytest.LogCaptureFixture) -> None:
-    class Failing(Seen):
-        def outcome(self, node: NodeId, ok: bool) -> None:
-            if not ok:
-                raise RuntimeError("bug")
-
     addresses: dict[NodeId, Address] = {}
-    async with serving() as (_, wire), peering(addresses, seen=Failing()) as peers:
+    async with serving() as (_, wire), peering(addresses) as peers:
+        peers.on_failure = Mock(side_effect=RuntimeError("bug"))
         peers.keep_connected_to([N2])
         await until(lambda: "peer link failed" in caplog.text)
         addresses[N2] = wire.address

@@ -22,7 +22,7 @@ from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings.schema import NodeConfig
 from tests.support.processes import free_base_port
-from tests.unit.rpc.harness import answer_done
+from tests.unit.rpc.harness import answer_done, handlers_of
 from tests.unit.tls.certs import issued, loaded, today_s
 
 IDENTITIES = {"eu": "e" * 16, "us": "f" * 16, "asia": "a" * 16}
@@ -63,7 +63,10 @@ async def test_only_region_ca_can_authenticate_its_nodes(tmp_path, shown):
         wires.get(shown) or PlainRegionWire(TcpWire()),
     )
     server = RpcServer(
-        wires["eu"], greeter_of("eu", cards, wires["eu"]), PeerProcessRegistry(0), answer_done
+        wires["eu"],
+        greeter_of("eu", cards, wires["eu"]),
+        PeerProcessRegistry(0),
+        handlers_of(answer_done),
     )
     peers = Peers(
         wire,
@@ -71,7 +74,6 @@ async def test_only_region_ca_can_authenticate_its_nodes(tmp_path, shown):
         PeerProcessRegistry(0),
         resolve=lambda _: address,
         rng=random.Random(0),
-        on_outcome=lambda *_: None,
     )
     server.proven_by, peers.proven_by = wires["eu"].proven_names, wire.proven_names
     await server.start(address)

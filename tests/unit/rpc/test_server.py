@@ -20,7 +20,7 @@ from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import PROTOCOL_VERSION, Done, Failed, Reply, Request
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
-from dynamo.rpc.server import Handle, Respond, RpcServer, ServerLimits
+from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory
 from tests.unit.rpc import harness
 from tests.unit.rpc.harness import (
@@ -68,7 +68,7 @@ class MemoryWire:
 def request(
     call_id: int, message: Request | None = None, timeout_ms: int = 60_000, sent_ms: int = 0
 ) -> bytes:
-    return ENCODER.encode_request(call_id, message or Heartbeat(), timeout_ms, sent_ms)
+    return ENCODER.encode(call_id, message or Heartbeat(), timeout_ms, sent_ms)
 
 
 def replies(transport: MemoryTransport) -> list[tuple[int, Reply]]:
@@ -80,13 +80,13 @@ def replies(transport: MemoryTransport) -> list[tuple[int, Reply]]:
 class World:
     """A server and connections to it, all in memory."""
 
-    def __init__(self, handle: Handle, limits: ServerLimits | None = None) -> None:
+    def __init__(self, handle: harness.Handle, limits: ServerLimits | None = None) -> None:
         self.wire = MemoryWire()
         self.server = RpcServer(
             self.wire,
             identity(N2),
             PeerProcessRegistry(SILENCE_S),
-            handle,
+            harness.handlers_of(handle),
             limits=limits or ServerLimits(frame_bytes_max=MIB),
         )
         self.connect = self.wire.connect
@@ -207,6 +207,16 @@ async def test_connections_are_bounded() -> None:
 
 
 # -- requests --
+
+
+async def test_reply_to_lone_request_is_sent_at_once() -> None:
+    async with World(harness.answer_done) as world:
+        line = world.connect()
+        await tick()
+        line.feed(request(1))
+        assert replies(line) == [(1, Done())]
+        line.feed(request(2) + request(3))
+        assert replies(line) == [(1, Done())]
 
 
 async def test_replies_in_one_tick_share_one_write() -> None:
@@ -397,7 +407,7 @@ async def test_duplicate_call_id_closes_connection() -> None:
 async def test_reply_frame_closes_connection() -> None:
     async with World(answer_done) as world:
         line = world.connect()
-        line.feed(ENCODER.encode_reply(1, Done()))
+        line.feed(ENCODER.encode(1, Done()))
         assert line.is_closing()
 
 
@@ -568,7 +578,7 @@ async def test_close_flushes_replies_and_closes_connections() -> None:
         await until(lambda: held.responds)
         held.answer_all()
         await server.close()
-        assert await reader.read() == ENCODER.encode_reply(1, Done())
+        assert await reader.read() == ENCODER.encode(1, Done())
         assert server.connection_count == 0
         writer.close()
         await writer.wait_closed()

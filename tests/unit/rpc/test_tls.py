@@ -23,6 +23,7 @@ from tests.unit.rpc.harness import (
     SILENCE_S,
     OpenGate,
     answer_done,
+    handlers_of,
     identity,
     peering,
     until,
@@ -39,7 +40,9 @@ async def listening(certificates, *, requires_tls=True, handle=answer_done):
         replace(identity(N2), gate=GATE, requires_tls=requires_tls),
         Address("127.0.0.1", free_base_port(1)),
     )
-    server = RpcServer(TcpWire(certificates), me, PeerProcessRegistry(SILENCE_S), handle)
+    server = RpcServer(
+        TcpWire(certificates), me, PeerProcessRegistry(SILENCE_S), handlers_of(handle)
+    )
     await server.start(address)
     try:
         yield server, address

@@ -11,21 +11,21 @@ rate.
 """
 
 import asyncio
-from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, DynamoError, NoDiskSpace, Overloaded
-from dynamo.node.calls import Send, call_all, in_background
+from dynamo.node.calls import call_all, in_background
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.peers.dispatch import RequestDispatcher
+from dynamo.node.peers.outgoing import OutgoingCall
 from dynamo.node.peers.put_batches import join_batch_replies, split_batch_reply
-from dynamo.rpc.caller import OnReply
 from dynamo.rpc.lanes import Lane
-from dynamo.rpc.messages.base import Done, Reply, Request
+from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import OfferChunks, TransferKind
 from dynamo.rpc.messages.replicas import PutsFailed, ReplicaPut, ReplicaPuts
 from dynamo.storage.objects import ObjectStore
@@ -35,90 +35,56 @@ WAITING_MAX: Final = 1024
 
 SENDS_MAX: Final = 4
 
-_AnyPut = ReplicaPut | ReplicaPuts
-_Outcomes = list[Done | DynamoError]
 
-
-class ChunkSupplyingSender:
-    """Wraps `send`, so that a replica gets the chunks that a write of a large collection needs."""
+class ChunkSupplier:
+    """Gives a replica the chunks that a write of a large collection needs."""
 
     def __init__(
-        self, ctx: NodeContext, objects: ObjectStore, send: Send, chunks: ChunkCopier
+        self,
+        ctx: NodeContext,
+        objects: ObjectStore,
+        dispatch: RequestDispatcher,
+        chunks: ChunkCopier,
     ) -> None:
-        self._me = ctx.me
         self._objects = objects
         self._cache = objects.chunks.cache
         self._copier = chunks
-        self._send = send
+        self._dispatch = dispatch
         self._tasks = ctx.tasks
         self._clock_s = asyncio.get_running_loop().time
         self._waiting = 0
         self._deferred_heads: set[tuple[NodeId, bytes]] = set()
+        dispatch.offer_chunks = self._offer_chunks
+        dispatch.follow_ups |= dict.fromkeys((ChunksMissing, PutsFailed), self._on_refusal)
 
-    def send(
-        self,
-        node: NodeId,
-        request: Request[Any],
-        timeout_s: float,
-        on_reply: OnReply[Any],
-        lane: Lane = Lane.CLIENT,
-    ) -> None:
-        """Send a request, and with a write also the chunks that the replica lacks for it.
-
-        `on_reply` is called once, even if that takes several messages.
-        """
-        if type(request) is ReplicaPuts or (
-            type(request) is ReplicaPut and not request.stands_in_for
+    def _offer_chunks(self, call: OutgoingCall) -> None:
+        roots = [root for _, state in _writes(call) for root in root_chunk_ids_in_encoded(state)]
+        if roots and (
+            chunks := self._cache.take_unsent_chunks(roots, call.node, self._copier.page_bytes_max)
         ):
-            if self._cache.receivers and node != self._me:
-                roots = [
-                    root
-                    for _, state in _writes(request)
-                    for root in root_chunk_ids_in_encoded(state)
-                ]
-                if chunks := self._cache.take_unsent_chunks(
-                    roots, node, self._copier.page_bytes_max
-                ):
-                    self._send(node, OfferChunks(chunks), timeout_s, _ignore, lane)
-            on_reply = partial(self._received, request, lane, self._clock_s(), timeout_s, on_reply)
-        self._send(node, request, timeout_s, on_reply, lane)
+            self._dispatch.send(call.node, OfferChunks(chunks), call.timeout_s, _ignore, call.lane)
 
-    def _received(
-        self,
-        request: _AnyPut,
-        lane: Lane,
-        sent_s: float,
-        timeout_s: float,
-        on_reply: OnReply[Any],
-        node: NodeId,
-        reply: Reply | DynamoError,
-    ) -> None:
-        if type(reply) in (ChunksMissing, PutsFailed) and self._waiting < WAITING_MAX:
-            outcomes = split_batch_reply(reply, len(list(_writes(request))))
+    def _on_refusal(self, call: OutgoingCall, reply: ChunksMissing | PutsFailed) -> None:
+        if (writes := _writes(call)) and self._waiting < WAITING_MAX:
+            outcomes = split_batch_reply(reply, len(writes))
             if any(type(outcome) is ChunksMissing for outcome in outcomes):
                 with suppress(Overloaded):
-                    again = self._put_again(
-                        node, request, lane, outcomes, sent_s, timeout_s, on_reply
-                    )
+                    again = self._put_again(call, outcomes)
                     self._tasks.spawn(again, "a write that waits for chunks")
                     self._waiting += 1
                     return
-        on_reply(node, reply)
+        call.on_reply(call.node, reply)
 
-    async def _put_again(
-        self,
-        node: NodeId,
-        request: _AnyPut,
-        lane: Lane,
-        outcomes: _Outcomes,
-        sent_s: float,
-        timeout_s: float,
-        on_reply: OnReply[Any],
-    ) -> None:
-        pace = TransferKind.REPAIR if lane is Lane.BACKGROUND else TransferKind.NONE
+    async def _put_again(self, call: OutgoingCall, outcomes: list[Done | DynamoError]) -> None:
+        node = call.node
+        request = call.request
+        sent_s = call.sent_s
+        timeout_s = call.timeout_s
+        pace = TransferKind.REPAIR if call.lane is Lane.BACKGROUND else TransferKind.NONE
         supply = partial(self._supply, node, pace, sent_s + timeout_s * 3 / 4, timeout_s)
-        send = in_background(self._send) if lane is Lane.BACKGROUND else self._send
-        writes = list(_writes(request))
+        send = self._dispatch.send_without_chunks
+        in_lane = in_background(send) if call.lane is Lane.BACKGROUND else send
+        writes = _writes(call)
         try:
             for _ in range(SENDS_MAX):
                 # If several states of a key were refused, copy the chunks of the last one only: it
@@ -133,13 +99,14 @@ class ChunkSupplyingSender:
                     outcomes[at] = errors[writes[at][0]] or outcomes[at]
                 if all(supplied) or (left_s := sent_s + timeout_s - self._clock_s()) <= 0:
                     break
-                reply = (await call_all(send, {node: request}, left_s))[node]
+                reply = (await call_all(in_lane, {node: request}, left_s))[node]
                 outcomes = list(
                     map(_combined_outcome, outcomes, split_batch_reply(reply, len(writes)))
                 )
         finally:
             self._waiting -= 1
-        on_reply(node, outcomes[0] if type(request) is ReplicaPut else join_batch_replies(outcomes))
+        is_single = type(request) is ReplicaPut
+        call.on_reply(node, outcomes[0] if is_single else join_batch_replies(outcomes))
 
     async def _supply(
         self,
@@ -183,13 +150,19 @@ class ChunkSupplyingSender:
         has_chunks = await self._copier.wait_for_copy(node, key)
         self._deferred_heads.remove((node, key))
         if has_chunks and (state := await self._objects.steps.run(self._objects.get, key)):
-            self.send(node, ReplicaPut(key, state, ""), timeout_s, _ignore, Lane.BACKGROUND)
+            self._dispatch.send(
+                node, ReplicaPut(key, state, ""), timeout_s, _ignore, Lane.BACKGROUND
+            )
 
 
-def _writes(request: _AnyPut) -> Iterator[tuple[bytes, bytes]]:
-    if isinstance(request, ReplicaPut):
-        return iter([(request.key, request.state)])
-    return zip(request.keys, request.states, strict=True)
+def _writes(call: OutgoingCall) -> list[tuple[bytes, bytes]]:
+    """The keys and states of a call for which chunks may be supplied; none for hints."""
+    request = call.request
+    if call.supplies_chunks and type(request) is ReplicaPuts:
+        return list(zip(request.keys, request.states, strict=True))
+    if call.supplies_chunks and type(request) is ReplicaPut and not request.stands_in_for:
+        return [(request.key, request.state)]
+    return []
 
 
 def _combined_outcome(first: Done | DynamoError, second: Done | DynamoError) -> Done | DynamoError:

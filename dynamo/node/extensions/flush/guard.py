@@ -86,20 +86,21 @@ class FlushAgreementGuard(Part):
         self, request: Request[Any], incoming: IncomingCall
     ) -> IncomingCall:
         """Wrap `incoming` so that its reply waits if either node may have missed a bucket flush."""
-        # The reply to a request without a placement epoch counts towards no quorum, so it need not
-        # wait.
-        if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
-            return incoming
-        # Only for a request to a replica can it be decided now that the reply need not wait. For a
-        # forwarded write, a flush may become known while it is being coordinated here.
-        if request.awaits is not Precondition.NOTHING and not self._may_differ(request):
-            return incoming
         respond = partial(self._respond, request, incoming)
         return IncomingCall(incoming.node, incoming.deadline_s, respond, incoming.sent_s)
 
-    def _may_differ(self, request: Any) -> bool:  # noqa: ANN401  `fence` says which fields it has
+    def may_delay_reply(self, request: Any, is_handled: bool = False) -> bool:  # noqa: ANN401
+        """Whether the nodes may disagree about a flush that concerns the reply to a request."""
+        # The reply to a request without a placement epoch counts towards no quorum, so it need not
+        # wait.
+        if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
+            return False
+        # Only for a request to a replica can it be decided in advance that the reply need not wait.
+        # For a forwarded write, a flush may become known while it is being coordinated here.
+        if request.awaits is Precondition.NOTHING and not is_handled:
+            return True
         generations = self._generations
-        fence = request.fence
+        fence = request.fence  # says which fields the request has
         if fence is EpochCheck.KEYS:
             keys = request.keys
         elif fence is EpochCheck.KEY:
@@ -113,7 +114,7 @@ class FlushAgreementGuard(Part):
         return not all(map(generations.is_in_current_generation, keys))
 
     def _respond(self, request: Request[Any], incoming: IncomingCall, outcome: _Outcome) -> None:
-        if not self._may_differ(request):
+        if not self.may_delay_reply(request, is_handled=True):
             incoming.respond(outcome)
             return
         try:

@@ -24,12 +24,12 @@ from dynamo.node.transfers.window import CongestionWindow, TrafficLane
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.instances import PeerProcessRegistry
-from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.base import REQUESTS, R, Request
 from dynamo.rpc.messages.regions import RegionPing, RegionPingReply
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.regions.handshake import RegionHandshakeParty, split_peer_name
 from dynamo.rpc.regions.wire import RegionWire
-from dynamo.rpc.server import Respond, RpcServer, ServerLimits
+from dynamo.rpc.server import RpcServer, ServerLimits
 from dynamo.settings.toml_files import parse_address
 
 CALL_S_MAX: Final = 15.0
@@ -112,7 +112,6 @@ class RegionLink:
             self._instances,
             resolve=self._resolve,
             rng=ctx.rng,
-            on_outcome=lambda _node, _ok: None,
             limits=PeersLimits(
                 frame_bytes_max=ctx.frame_bytes_max, dial_timeout_s=HANDSHAKE_S_MAX + TLS_S_MAX
             ),
@@ -121,7 +120,7 @@ class RegionLink:
             wire,
             self._party,
             self._instances,
-            self._handle,
+            dict.fromkeys(REQUESTS.values(), self._handle),
             limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
         )
         self._peers.proven_by = self._server.proven_by = wire.proven_names
@@ -141,10 +140,8 @@ class RegionLink:
         await self._peers.close()
         await self._server.close()
 
-    def _handle(
-        self, peer: NodeId, request: Request[Any], until_s: float, respond: Respond
-    ) -> None:
-        region, node = split_peer_name(peer)
+    def _handle(self, request: Request[Any], incoming: IncomingCall) -> None:
+        region, node = split_peer_name(incoming.node)
         # Check again, because the region config may have changed since the handshake.
         if refusal := self._party.why_refused(region, node):
             raise NotReady(refusal)
@@ -152,7 +149,8 @@ class RegionLink:
             raise BadRequest(
                 f"{type(request).__name__} requests are not accepted from other regions"
             )
-        self.handlers[type(request)](request, IncomingCall(NodeId(region), until_s, respond))
+        from_region = IncomingCall(NodeId(region), incoming.deadline_s, incoming.respond)
+        self.handlers[type(request)](request, from_region)
 
     # -- calling ---------------------------------------------------------------------------------
 

@@ -82,7 +82,7 @@ class Traffic:
     def request(self, request: Request) -> None:
         self.counts["messages"] += 1
         self.counts["objects"] += isinstance(request, ReplicaPut)
-        self.bytes += len(self._encoder.encode_request(1, request, 2000, 1))
+        self.bytes += len(self._encoder.encode(1, request, 2000, 1))
 
     def reply(self, request: Request, reply: Reply) -> None:
         if isinstance(reply, TreeDigests):
@@ -94,7 +94,7 @@ class Traffic:
         elif isinstance(request, ReplicaGet):
             self.counts["clocks" if request.version_only else "objects"] += 1
         assert not isinstance(reply, KeysPage)
-        self.bytes += len(self._encoder.encode_reply(1, reply))
+        self.bytes += len(self._encoder.encode(1, reply))
 
 
 class Node:

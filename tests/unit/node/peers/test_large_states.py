@@ -18,7 +18,9 @@ from dynamo.node.peers.large_states import (
     LargeStateRequestHandler,
     LargeStateTransfer,
 )
+from dynamo.node.peers.outgoing import OutgoingCall
 from dynamo.node.transfers.staging import StagingArea
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
     CopyPartReply,
@@ -66,7 +68,15 @@ class Peer(Replicas):
         respond(Done())
 
     def ask(self, request, timeout_s=2.0):
-        self.transfer.send(N1, request, timeout_s, lambda _node, reply: self.replies.append(reply))
+        def on_reply(_node, reply):
+            self.replies.append(reply)
+
+        follow_ups = self.transfer.follow_ups
+        call = OutgoingCall(N1, request, timeout_s, on_reply, Lane.CLIENT, 0.0, follow_ups)
+        if type(request) is ReplicaPut and len(request.state) > self.transfer.plain_bytes_max:
+            self.transfer.put(call)
+        else:
+            self.send(N1, request, timeout_s, call.receive)
 
     def is_answered_by(self, other, before=lambda request: None):
         """Let another node answer until nothing is asked any more."""

@@ -129,7 +129,7 @@ async def test_each_batched_hint_is_checked_and_reported_to_tombstone_collection
     objects = ObjectStore(engine, lambda _: 0, random.Random(1))
     hints = HintStore(engine, lambda _: 0, bytes_max=200, on_change=lambda key, _: changed.add(key))
     replica = replica_with(objects=objects, hints=hints, partitions=1)
-    replica._conditions = SimpleNamespace(check_write=check_write)
+    replica.conditions = SimpleNamespace(check_write=check_write)
     handler = BatchRequestHandler(replica, objects, Counters(), state_bytes_max=200)
     batch = HintPuts([A, A, B, C], [b"junk", *[STATE] * 3], N2, 1, [b"", b"low", b"high", b""])
     assert (await stored(handler, batch)).positions == [0, 1, 3]
