@@ -1,6 +1,7 @@
 """A coordinator drops the forwarded writes that waited during a freeze, and senders repeat them."""
 
 import asyncio
+from collections import defaultdict
 from unittest.mock import Mock
 
 import pytest
@@ -29,8 +30,8 @@ FROZEN_S = 0.7
 
 @pytest.fixture
 def applied(monkeypatch):
-    """The times at which each forwarded write was sent and applied."""
-    times = []
+    """For each coordinator, the times at which its forwarded writes were sent and applied."""
+    times = defaultdict(list)
 
     def observe(steps_type):
         original = steps_type.make_state_function
@@ -38,7 +39,9 @@ def applied(monkeypatch):
         def make_state_function(steps, request):
             now_s = asyncio.get_running_loop().time()
             members = getattr(request, "members", ()) or [request]
-            times.extend((member.forwarded.sent_s, now_s) for member in members if member.forwarded)
+            times[steps._view.me].extend(
+                (member.forwarded.sent_s, now_s) for member in members if member.forwarded
+            )
             return original(steps, request)
 
         monkeypatch.setattr(steps_type, "make_state_function", make_state_function)
@@ -64,7 +67,8 @@ async def interrupt(world, coordinator, requests, applied):
     await asyncio.sleep(FROZEN_S)
     world.resume(coordinator)
     results = await asyncio.gather(*tasks)
-    assert all(0 <= applied_s - sent_s < FROZEN_S / 2 for sent_s, applied_s in applied)
+    # Another node that has taken over a write may have waited for the frozen one.
+    assert all(0 <= at_s - sent_s < FROZEN_S / 2 for sent_s, at_s in applied[coordinator])
     return results
 
 

@@ -107,7 +107,8 @@ def test_forwarded_create_waits_for_the_slow_primaries_that_hold_the_key():
         await world.start(first)
         await world.wait_until_healthy()
         delay_links(world, first, others, 0.3)
-        assert (await HttpPorts(world).ask(other, "PUT", path_of(KEY), CREATE, b"v")).status == 412
+        path = f"{path_of(KEY)}?sloppy_condition=true"
+        assert (await HttpPorts(world).ask(other, "PUT", path, CREATE, b"v")).status == 412
         assert world.sum_counters()["reads_rerouted"] == 0
 
     settings = replace(OPTIONS.settings, hinted_handoff=False, anti_entropy=False)
