@@ -37,7 +37,7 @@ class PathStyle(enum.IntEnum):
     TYPES = enum.auto()
 
 
-class PathNames(msgspec.Struct, frozen=True):
+class PathNames(msgspec.Struct, frozen=True, gc=False):
     """The bucket type, bucket, key and other names parsed from a path; empty if absent."""
 
     style: PathStyle = PathStyle.BUCKETS

@@ -14,7 +14,7 @@ from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import Work
 from dynamo.api.objects.results import PutResult
 from dynamo.api.objects.writes import ObjectWrites
-from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.levels import KEPT_ATTRIBUTES_LEVEL
 from dynamo.core.datatypes.operations import ReplaceObject
@@ -162,7 +162,9 @@ class ObjectPuts(ObjectWrites):
     ) -> Work[PutResult]:
         quorum = properties.write_quorum(write.options)
         value = write.value
-        if (at_ms := expires_at_ms(self._node, properties, write.options)) is not None:
+        may_expire = write.options is not NO_OPTIONS or properties.default_lifetime.ttl_s
+        at_ms = expires_at_ms(self._node, properties, write.options) if may_expire else None
+        if at_ms is not None:
             value = replace(value, expires_at_ms=at_ms)
         keep = write.options.keep
         provenance = None
@@ -172,7 +174,7 @@ class ObjectPuts(ObjectWrites):
             keep = None
         if write.condition is not None or properties.consistent:
             return self._send_conditional(write, value, keep, plan.attempt, properties, scope)
-        request = self._coordinator.put(
+        request: PutRequest[Any] = self._coordinator.put(
             write.key,
             value,
             write.context,
@@ -191,10 +193,12 @@ class ObjectPuts(ObjectWrites):
             self._coordinator.late_attempts.admit(request, plan.attempt)
             request.is_wanted_after_read = partial(self._is_attempt_wanted, plan.attempt)
         if keep is not None:
-            return request.with_result(partial(self._kept_put_result, write.return_object))
-        if at_ms is None and not write.return_object:
-            return request.with_result(_empty_put_result)
-        return request.with_result(partial(self._put_result, at_ms, write.return_object))
+            request.make_result = partial(self._kept_put_result, write.return_object)
+        elif at_ms is not None or write.return_object:
+            request.make_result = partial(self._put_result, at_ms, write.return_object)
+        else:
+            request.make_result = _empty_put_result
+        return request
 
     def _keep_from_read(
         self, write: Write, value: Value, keep: Keep, view: ObjectView, properties: Properties
