@@ -6,16 +6,15 @@ from contextlib import suppress
 from typing import Final
 
 from dynamo.core.buckets.ignored_properties import ignored_property_errors
-from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.buckets.property_registry import type_creation_refusal
-from dynamo.core.buckets.property_settings import SLOTS_BUCKET
 from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
 from dynamo.core.queries.query import Completeness, RangeQuery, prefix_query
 from dynamo.core.reports.wording import list_nodes
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Conflicts
-from dynamo.errors import BadRequest, DynamoError, UnknownBucketType
+from dynamo.errors import DynamoError
 from dynamo.node.node import Node
 
 _SHOW_SIBLINGS: Final = (Conflicts.SIBLINGS, Conflicts.CAUSAL)
@@ -29,11 +28,13 @@ class BucketService:
     given a `Completeness`.
 
     Attributes:
+        properties: returns the properties of a bucket, which must be usable.
         types: lists, creates and activates bucket types.
         type_remover: removes them.
     """
 
     def __init__(self, node: Node) -> None:
+        self.properties = node.properties.require_properties
         self.types = node.bucket_types
         self.type_remover = node.type_remover
         self._registry = node.properties
@@ -49,20 +50,6 @@ class BucketService:
     def is_type_active(self, bucket: Bucket) -> bool:
         """Whether the type of a bucket is active."""
         return self._registry.properties_of(bucket) is not None
-
-    def properties(self, bucket_type: bytes, bucket: bytes) -> Properties:
-        """The properties of a bucket.
-
-        Raises:
-            UnknownBucketType: its type is not active.
-            BadRequest: the bucket is reserved.
-        """
-        if (name := (bucket_type, bucket)) == SLOTS_BUCKET:
-            raise BadRequest("this bucket is reserved for the commit records of transactions")
-        properties = self._registry.properties_of(name)
-        if properties is None:
-            raise UnknownBucketType(bucket_type)
-        return properties
 
     async def create_type(
         self, name: bytes, given: Mapping[str, object], *, allow_unknown: bool = False

@@ -17,6 +17,7 @@ from dynamo.api.fairness.workloads import (
     WorkloadName,
     describe_workload,
 )
+from dynamo.core.ids import Key
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
@@ -45,6 +46,7 @@ class HttpAdmission:
         self._limits = api.admission
         self._scheduler = api.gate.scheduler
         self._objects = api.objects
+        self._sizes = api.objects.sizes
         self._requests = 0
         self._rejected_reads = 0
         self.rejected_count = 0
@@ -114,8 +116,8 @@ class HttpAdmission:
                     request.on_body = partial(self._wait_after_upload, client)
                     size_bytes = size_bytes or SEPARATE_WORKLOAD_BYTES_MIN
                 else:
-                    if not route.takes_body:
-                        key = (target.bucket_type, target.bucket, target.key)
+                    if not route.takes_body and (self._sizes.stored.exist or self._sizes.seen):
+                        key = Key(target.bucket_type, target.bucket, target.key)
                         size_bytes = self._objects.expected_size_bytes(key)
                     seats = 1 + size_bytes // SEAT_BYTES
                 if size_bytes >= SEPARATE_WORKLOAD_BYTES_MIN:

@@ -28,6 +28,7 @@ class HttpRequest(msgspec.Struct):
         is_http_1_0: the request is HTTP/1.0 or older, so the client knows no chunked encoding.
         large_head_bytes: the bytes reserved for its request line and headers in `LargeHeadBudget`.
         deadline_text: the value of `X-Dynamo-Deadline`, which is not in `headers`.
+        has_attempt: it has a header of a retryable write (`resources/retries.py`).
         deadline: set by the router for a write with that header.
         origin: where its connection comes from.
         warnings: ASCII texts about parts of the request that had no effect. They are sent with the
@@ -50,6 +51,7 @@ class HttpRequest(msgspec.Struct):
     is_http_1_0: bool = False
     large_head_bytes: int = 0
     deadline_text: bytes | None = None
+    has_attempt: bool = False
     deadline: WriteDeadline | None = None
     origin: ConnectionOrigin = _UNKNOWN
     warnings: tuple[str, ...] = ()

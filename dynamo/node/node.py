@@ -159,8 +159,8 @@ class Node(NodeAssembly):
                 at another address, or its settings contradict stored bucket properties or shares.
             StorageError: the disk cannot be read.
         """
-        if self._own.why_node_refused and not self.gate.stopped_by_rival:
-            raise StartupError(self._own.why_node_refused)
+        if self.gate.why_node_refused and not self.gate.stopped_by_rival:
+            raise StartupError(self.gate.why_node_refused)
         await forget_original_starts(self._lineage_tracker, self._facts)
         for fact in self.view.load_bucket_history(self._facts.load()):
             try:
@@ -170,7 +170,7 @@ class Node(NodeAssembly):
                 log.error("stored metadata record is invalid", extra={"reason": str(error)})
         if self.gate.stopped_by_rival:
             await recheck_mutual_removal(self.gate, self.links.peers)
-            raise StartupError(self._own.why_node_refused)
+            raise StartupError(self.gate.why_node_refused)
         self.reports.journal.changes.clear()  # facts loaded from disk are not new
         self.stores.trees.restore_from_snapshots()
         check_settings(self.view)
@@ -268,7 +268,7 @@ class Node(NodeAssembly):
                 "the node left the cluster or was removed, and its ID cannot be reused; to rejoin,"
                 " set a new [node] node_id and use an empty data_dir"
             )
-        reason = self._own.why_node_refused or self._restore.refusal or self.stores.engine.failure
+        reason = self.gate.why_node_refused or self._restore.refusal or self.stores.engine.failure
         if reason:
             return str(reason)
         return "" if self._serves else _CLOSED

@@ -58,8 +58,8 @@ class ObjectReads:
         self._stopwatch_s = node.stopwatch_s
         self._bytes_max = node.config.object_bytes_max
         self._memory = memory
-        self._sizes = ValueSizes(node.stores.objects.large)
-        self._gate = MemoryGate(memory, self._sizes)
+        self.sizes = ValueSizes(node.stores.objects.large)
+        self._gate = MemoryGate(memory, self.sizes)
         node.coordinator.batcher.memory_gate = self._gate.run
 
     @property
@@ -67,14 +67,10 @@ class ObjectReads:
         """The cluster's feature level, as this node knows it."""
         return self._node.view.level
 
-    def expected_size_bytes(self, names: tuple[bytes, bytes, bytes]) -> int:
+    def expected_size_bytes(self, key: Key) -> int:
         """The probable size of a key's values; 0 unless they are known to be large."""
-        sizes = self._sizes
-        if not (sizes.stored.exist or sizes.seen):
-            return 0
-        key = Key(*names)
         try:
-            return sizes.expected_bytes(key, self._coordinator.encode_key(key))
+            return self.sizes.expected_bytes(key, self._coordinator.encode_key(key))
         except DynamoError:  # the request itself reports why the key cannot be served
             return 0
 
@@ -254,8 +250,8 @@ class ObjectReads:
             properties = self._properties(*request.key[:2])
             if self.level >= CAUSAL_DEFAULT_LEVEL and not properties.datatype:
                 view = structs.replace(view, context=mark_as_counter(view.context))
-        if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self._sizes.seen:
-            self._sizes.record(request.key, request.encoded, request.size_bytes)
+        if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self.sizes.seen:
+            self.sizes.record(request.key, request.encoded, request.size_bytes)
         if not is_counted:
             return view
         if view.exists:
@@ -287,8 +283,8 @@ class ObjectReads:
             if request.query_results is None
             else request.query_results.found
         )
-        if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self._sizes.seen:
-            self._sizes.record(request.key, request.encoded, request.size_bytes)
+        if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self.sizes.seen:
+            self.sizes.record(request.key, request.encoded, request.size_bytes)
         if content is not None:
             self._counters.read_hits += 1
         else:

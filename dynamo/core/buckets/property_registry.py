@@ -36,6 +36,7 @@ from dynamo.core.buckets.property_rules import (
 )
 from dynamo.core.buckets.property_settings import (
     REDIS_TYPE,
+    SLOTS_BUCKET,
     InitialProperties,
     ineffective_property_errors,
     initial_properties,
@@ -150,12 +151,21 @@ class PropertyRegistry:
         self._compute_type(DEFAULT_BUCKET_TYPE)
 
     def properties_of(self, bucket: tuple[bytes, bytes]) -> Properties | None:
-        """The properties of a bucket or type; None if the type does not exist or is inactive.
-
-        Args:
-            bucket: a `Bucket`, or a plain pair of the same names, which is cheaper to make.
-        """
+        """The properties of a bucket or type; None if the type does not exist or is inactive."""
         return self._buckets.get(bucket) or self._types.get(bucket[0])
+
+    def require_properties(self, bucket_type: bytes, bucket: bytes) -> Properties:
+        """The properties of a bucket that a client has named.
+
+        Raises:
+            UnknownBucketType: its type is not active.
+            BadRequest: the bucket is reserved.
+        """
+        if (name := (bucket_type, bucket)) == SLOTS_BUCKET:
+            raise BadRequest("this bucket is reserved for the commit records of transactions")
+        if bucket_type not in self._types:
+            raise UnknownBucketType(bucket_type)
+        return self._buckets.get(name) or self._types[bucket_type]
 
     def properties_even_if_inactive(self, bucket: Bucket) -> Properties | None:
         """Like `properties_of`, but also for inactive types, which may be active elsewhere."""

@@ -20,16 +20,13 @@ _NUMBERS: Final = {str(number): number for number in range(1, ATTEMPTS_MAX + 1)}
 def attempt_of(
     api: Api, request: HttpRequest, target: PathNames, *, is_touch: bool = False
 ) -> Attempt | None:
-    """The attempt that a write's headers describe. If they cannot be honoured, adds a warning.
+    """The attempt of a write that `has_attempt`. If it cannot be honoured, adds a warning.
 
     Raises:
         BadRequest: a header is missing or malformed.
         AttemptRejected: the request is a retry, and its idempotency key cannot be honoured.
         NotReady: the cluster is switching to a feature level that supports retries.
     """
-    headers = request.headers
-    if IDEMPOTENCY_KEY not in headers and ATTEMPT not in headers:
-        return None
     attempt = parse_attempt(request)
     if not (reason := _why_unsupported(api, target, is_touch=is_touch)):
         return attempt
@@ -46,7 +43,7 @@ def only_attempt_of(request: HttpRequest) -> Attempt | None:
         BadRequest: a header is missing or malformed.
         AttemptRejected: the request is a retry.
     """
-    if IDEMPOTENCY_KEY not in request.headers and ATTEMPT not in request.headers:
+    if not request.has_attempt:
         return None
     attempt = parse_attempt(request)
     if attempt.number > 1:

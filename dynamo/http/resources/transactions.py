@@ -29,7 +29,6 @@ from dynamo.http.reply import JSON, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.bulk import decode_json_context, object_put_of
 from dynamo.http.resources.retries import parse_attempt
-from dynamo.http.value_headers import ATTEMPT, IDEMPOTENCY_KEY
 
 _DECODER: Final = Decoder(BulkRequestBody[TransactionItem])
 _EXAMPLE: Final = '{"keys":[{"type":"strict","bucket":"b","key":"a","value":"text"}]}'
@@ -56,8 +55,7 @@ class TransactionHandlers:
         api = self._api
         timeout_s = parse_parameters(query).request_timeout_s(api.config.request_timeout_s)
         deadline_s = self._clock_s() + timeout_s
-        is_retryable = IDEMPOTENCY_KEY in request.headers or ATTEMPT in request.headers
-        attempt = parse_attempt(request) if is_retryable else None
+        attempt = parse_attempt(request) if request.has_attempt else None
         body = await self._bodies.read(request, within_s=timeout_s)
         if isinstance(body, HttpReply):
             if body.status != ErrorCode.TOO_LARGE.status:

@@ -18,6 +18,7 @@ from dynamo.http.header_cache import (
     HeaderCache,
 )
 from dynamo.http.misspelled_headers import is_mistaken_header
+from dynamo.http.value_headers import ATTEMPT, IDEMPOTENCY_KEY
 
 HEADER_LINE_BYTES_MAX: Final = 64 * 1024
 """The longest header line.
@@ -94,6 +95,7 @@ class HeaderFields(msgspec.Struct, frozen=True):
     has_host: bool
     expects_continue: bool
     names_connection: bool
+    has_attempt: bool = False
 
 
 def decode_header_fields(lines: tuple[Line, ...]) -> HeaderFields:
@@ -133,6 +135,7 @@ def decode_header_fields(lines: tuple[Line, ...]) -> HeaderFields:
         base.has_host,
         base.expects_continue,
         base.names_connection,
+        has_attempt=IDEMPOTENCY_KEY in headers or ATTEMPT in headers,
     )
 
 

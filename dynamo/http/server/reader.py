@@ -267,6 +267,7 @@ class RequestReader:
                 is_http_1_0,
                 self._held_bytes,
                 self._deadline_text,
+                fields.has_attempt,
             )
         )
         lines.clear()

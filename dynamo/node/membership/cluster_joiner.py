@@ -214,8 +214,8 @@ class ClusterJoiner:
                 "the node was removed from the cluster; to rejoin, set a new [node] node_id and"
                 " use an empty data_dir"
             )
-        if self._own.why_node_refused:
-            raise StartupError(self._own.why_node_refused)
+        if self._own.gate.why_node_refused:
+            raise StartupError(self._own.gate.why_node_refused)
 
     def _caller_that_prevents_founding(self) -> str | None:
         """A caller that may belong to this founder's cluster, as long as no other seed responds.

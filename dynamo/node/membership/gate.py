@@ -45,6 +45,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.clone_check import explain_clone_refusal
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.node.membership.refill import RefillTracker
@@ -86,8 +87,7 @@ class MembershipGate(Part):
     Attributes:
         answers: what each peer stated in the last handshake in which it accepted this node.
         is_split_disproved: the mutual removal that stopped this node has proved to be false.
-        why_must_stop: why this node must stop and stay stopped; "" if it may serve.
-        why_cannot_join: set if this node, while empty, has found its cluster to be too old.
+        why_node_refused: why this process must stop, such as a duplicate node id; else "".
         on_change: called after a new placement, a removal, or when `why_must_stop` is set.
             `must_disconnect` says which connections must end then.
     """
@@ -108,8 +108,9 @@ class MembershipGate(Part):
         self.answers: dict[NodeId, MembershipStatement] = {}
         self.on_change: list[Callable[[], None]] = []
         self.is_split_disproved = False
-        self.why_cannot_join = ""
-        self.why_must_stop = tracker.lineage.shut_out
+        self._data_dir = ctx.config.data_dir
+        shut_out = tracker.lineage.shut_out
+        self.why_node_refused = shut_out and explain_clone_refusal(shut_out, self._data_dir)
         self._view = view
         self._engine = engine
         self._level_lock = level_lock
@@ -144,6 +145,16 @@ class MembershipGate(Part):
         ]
 
     @property
+    def why_must_stop(self) -> str:
+        """Why this node must stop and stay stopped; "" if its data directory may be used."""
+        return self._tracker.lineage.shut_out
+
+    def stop_process(self, reason: str) -> None:
+        """Make this process stop. The next one may use its data directory."""
+        if not self.why_must_stop:
+            self.why_node_refused = reason
+
+    @property
     def stopped_by_rival(self) -> NodeId | None:
         """The peer on the larger side, if this node was shut out after a mutual removal."""
         found = _STORED_RIVAL.search(self.why_must_stop)
@@ -156,11 +167,7 @@ class MembershipGate(Part):
 
     def readmit(self) -> None:
         """Allow the next process to use this data directory. Raises `StorageError`."""
-        self._store_stop_reason("")
-
-    def _store_stop_reason(self, reason: str) -> None:
-        self.why_must_stop = reason
-        self._tracker.replace_lineage(replace(self._tracker.lineage, shut_out=reason))
+        self._tracker.replace_lineage(replace(self._tracker.lineage, shut_out=""))
 
     @property
     def nodes_of_other_clusters(self) -> list[NodeId]:
@@ -253,8 +260,9 @@ class MembershipGate(Part):
     def _shut_out(self, reason: str) -> None:
         if self.why_must_stop:
             return
+        self.why_node_refused = explain_clone_refusal(reason, self._data_dir)
         try:
-            self._store_stop_reason(reason)
+            self._tracker.replace_lineage(replace(self._tracker.lineage, shut_out=reason))
         except StorageError as error:
             log.warning(
                 "failed to record that this data directory was rejected",
@@ -335,7 +343,7 @@ class MembershipGate(Part):
         if is_outdated_member(mine, theirs):
             refusal = describe_old_node(peer, theirs.level)
             if mine.born_ms is None:
-                self.why_cannot_join = refusal
+                self.stop_process(refusal)
             return refusal
         if is_answer and peer == self.rival_to_ask_again:
             self.is_split_disproved = (

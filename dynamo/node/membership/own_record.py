@@ -57,6 +57,7 @@ class OwnMemberRecord(Part):
     """The member record of this node.
 
     Attributes:
+        gate: holds the reason why this process must stop, if there is one.
         has_joined: this node has finished joining its cluster.
         removed: an operator removed this node from the cluster; it must not serve.
     """
@@ -85,8 +86,7 @@ class OwnMemberRecord(Part):
         """
         self.has_joined = False
         self.removed = False
-        self._stop_reason = ""
-        self._gate = gate
+        self.gate = gate
         self._view = view
         self._peers = peers
         self._refill = refill
@@ -112,14 +112,6 @@ class OwnMemberRecord(Part):
     async def _check_again(self) -> None:
         await asyncio.sleep(time_to_next_tick_s(CHECK_S))
         self.check_record_and_refusals()
-
-    @property
-    def why_node_refused(self) -> str:
-        """Why this process must stop, such as a duplicate node id or a rejected disk; else ""."""
-        shut_out = self._gate.why_must_stop
-        if shut_out:
-            return explain_clone_refusal(shut_out, self._data_dir)
-        return self._gate.why_cannot_join or self._stop_reason
 
     @property
     def current_record(self) -> MemberRecord:
@@ -158,8 +150,8 @@ class OwnMemberRecord(Part):
         self._correct()
         now_s = self._clock_s()
         placement = self._view.ring.placement
-        if placement and not placement.has_grown and (others := self._gate.nodes_of_other_clusters):
-            self._stop_reason = (
+        if placement and not placement.has_grown and (others := self.gate.nodes_of_other_clusters):
+            self.gate.stop_process(
                 f"{self._view.me} has created its own cluster, and {others[0]} belongs to a"
                 " different one; to join that cluster, start this node with an empty data"
                 " directory; to keep the clusters separate, change [node] seeds"
@@ -168,7 +160,7 @@ class OwnMemberRecord(Part):
             if self.has_joined and self._peers.connected_peers:
                 self._log_refusals("peers have seen this node with different data", outdated, now_s)
             else:
-                self._stop_reason = explain_clone_refusal(_joined(outdated), self._data_dir)
+                self.gate.stop_process(explain_clone_refusal(_joined(outdated), self._data_dir))
             return
         refusals = self._peers.name_taken_refusals()
         if not refusals:
@@ -181,7 +173,7 @@ class OwnMemberRecord(Part):
             message = "another process is running with this node_id; stop one of them"
             self._log_refusals(message, refusals, now_s)
             return
-        self._stop_reason = f"{_joined(refusals)}; assign this node a unique node_id"
+        self.gate.stop_process(f"{_joined(refusals)}; assign this node a unique node_id")
 
     def _follow_placement(self) -> None:
         """Republish the member record if the placement has changed its state, weight or zone."""
