@@ -273,7 +273,7 @@ class World:
             queued_bytes_max=self.options.settings.queued_bytes_max,
         )
         if read_s := self.options.read_s:
-            engine.is_cold = True
+            engine.set_cold(True)
             engine.read_s = lambda: disk_rng.uniform(*read_s)
         machine.engine = engine
 

@@ -1,4 +1,4 @@
-"""The bounded, ordered disk write queue that both engines use.
+"""The bounded, ordered disk write queue on which both engines are built.
 
 While one group is flushed, later batches gather and become the next group (group commit). So under
 load one flush serves hundreds of writes, and without load a write waits for no other.
@@ -6,6 +6,7 @@ load one flush serves hundreds of writes, and without load a write waits for no 
 
 import asyncio
 import sys
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import cached_property
 
@@ -21,6 +22,7 @@ from dynamo.storage.engine import (
     OnCommit,
     RemovalBatch,
 )
+from dynamo.storage.steps import RestartableReadRunner
 from dynamo.storage.tables import Table
 
 _OPERATION_BYTES = 256
@@ -40,17 +42,15 @@ def fits_in_queue(queued_bytes: int, size: int, bytes_max: int) -> bool:
 
 def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> int:
     """How many bytes a batch adds to the data that `get` reads. Metadata is not counted."""
-    return sum(
-        _row_bytes(operation.key, operation.value)
-        - _row_bytes(operation.key, get(operation.table, operation.key))
-        for operation in batch
-        if operation.table is not Table.META or operation.key.startswith(TREES_PREFIX)
-    )
-
-
-def _row_bytes(key: bytes, value: bytes | None) -> int:
-    # A row of a secondary index has an empty value, and keeps its data in its key.
-    return 0 if value is None else len(value or key)
+    size_bytes = 0
+    for row in batch:
+        if row.table is not Table.META or row.key.startswith(TREES_PREFIX):
+            # A row of a secondary index has an empty value, and keeps its data in its key.
+            if row.value is not None:
+                size_bytes += len(row.value or row.key)
+            if (held := get(row.table, row.key)) is not None:
+                size_bytes -= len(held or row.key)
+    return size_bytes
 
 
 def may_use_reserve(
@@ -73,8 +73,8 @@ class QueuedCommit(msgspec.Struct):
     is_large: bool = False
 
 
-class CommitQueue:
-    """Commits that are not durable yet.
+class GroupCommitter(ABC):
+    """The part of an `Engine` that queues commits, and hands them out in groups to be flushed.
 
     Attributes:
         queued_bytes: the size of all queued commits, including those being flushed.
@@ -82,8 +82,9 @@ class CommitQueue:
         slow_group_count: the number of group commits that took longer than `SLOW_COMMIT_S`.
     """
 
-    def __init__(self, bytes_max: int) -> None:
+    def __init__(self, bytes_max: int, steps: RestartableReadRunner) -> None:
         """Start empty. `bytes_max` limits the size of the queued commits (see `fits_in_queue`)."""
+        self.steps = steps
         self.queued_bytes = 0
         self.large_queued_bytes = 0
         self.slow_group_count = 0
@@ -91,11 +92,14 @@ class CommitQueue:
         self._batches = 0
         self._bytes_written = 0
         self._bytes_max = bytes_max
+        self._is_closing = False
+        self._is_group_under_way = False
         self._next_group: list[QueuedCommit] = []
         self._commit_started_at_s = self._last_commit_duration_s = 0.0
 
-    def __bool__(self) -> bool:
-        return bool(self._next_group)
+    @abstractmethod
+    def _schedule_group(self) -> None:
+        """Start a group commit soon, once the other batches of this moment are queued too."""
 
     @cached_property
     def _clock_s(self) -> Callable[[], float]:
@@ -103,23 +107,24 @@ class CommitQueue:
         return asyncio.get_running_loop().time
 
     @property
-    def counts(self) -> CommitCounts:
+    def commit_counts(self) -> CommitCounts:
         """The numbers of flushes, batches and bytes committed since the engine was opened."""
         return CommitCounts(self._groups, self._batches, self._bytes_written)
 
     @property
-    def delay_s(self) -> float:
-        """How long the last commit took, or the pending one if longer (`Engine.commit_delay_s`)."""
+    def commit_delay_s(self) -> float:
+        """How long the last commit took, or the pending one if longer."""
         if not self.queued_bytes:
             return self._last_commit_duration_s
         return max(self._clock_s() - self._commit_started_at_s, self._last_commit_duration_s)
 
-    def add(self, batch: Batch, on_commit: OnCommit) -> None:
+    def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         """Queue a batch for the next group commit.
 
         Raises:
             Overloaded: the queue is full.
         """
+        assert not self._is_closing, "commit after close"
         size = 0
         is_large = False
         for operation in batch:
@@ -141,8 +146,12 @@ class CommitQueue:
         if is_large:
             self.large_queued_bytes += size
         self._next_group.append(QueuedCommit(batch, on_commit, size, is_large))
+        self.steps.may_restart = False
+        if not self._is_group_under_way:
+            self._is_group_under_way = True
+            self._schedule_group()
 
-    def take_commit_group(self, bytes_max: int = sys.maxsize) -> list[QueuedCommit]:
+    def _take_group(self, bytes_max: int = sys.maxsize) -> list[QueuedCommit]:
         """Take the next commits to flush together.
 
         The group ends with the first commit that brings its size above `bytes_max`.
@@ -157,7 +166,7 @@ class CommitQueue:
                     return group[:taken]
         return group
 
-    def finish_commit_group(
+    def _finish_group(
         self, group: Sequence[QueuedCommit], errors: Sequence[StorageError | None]
     ) -> None:
         """Call the callback of each commit in a group, in order, with its error or None."""
@@ -169,7 +178,8 @@ class CommitQueue:
             self._commit_started_at_s = now_s
             if self._last_commit_duration_s > SLOW_COMMIT_S:
                 self.slow_group_count += 1
-        for commit, error in zip(group, errors, strict=True):
+        for at, commit in enumerate(group):
+            error = errors[at]
             self.queued_bytes -= commit.size
             if commit.is_large:
                 self.large_queued_bytes -= commit.size

@@ -1,7 +1,8 @@
 """The interface of tables that are updated with the objects, such as the hash trees' index."""
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
@@ -23,9 +24,8 @@ class ObjectChange(msgspec.Struct, gc=False):
         before_digest: the digest of the old state, or 0. Required if `before` is `UNREAD`.
         is_collected: this is garbage collection: the old state is a durable tombstone or expired
             value, and all its replicas remove it.
-        is_plain: the new state, and the old one if any, are each a single live value without
-            expiry, index entries or chunks (`codec.is_single_plain_value`). Among the derived
-            tables, only the hash trees and the table of large objects then need to decode them.
+        is_plain: the new state is small, and it and the old one, if any, are plain values of the
+            same kind (`codec.plain_kind_of`). So most derived tables need not decode them.
     """
 
     storage_key: bytes
@@ -40,9 +40,16 @@ class ObjectChange(msgspec.Struct, gc=False):
 OnQueued = Callable[[], OnCommit | None] | None
 
 
-class DerivedTable(Protocol):
-    """A table whose changes are stored in the same batch as those of the objects."""
+class DerivedTable(ABC):
+    """A table whose changes are stored in the same batch as those of the objects.
 
+    Attributes:
+        follows_plain_changes: unless this is set, a batch of only plain changes skips the table.
+    """
+
+    follows_plain_changes = False
+
+    @abstractmethod
     def add_derived_operations(
         self, changes: Sequence[ObjectChange], batch: list[Operation]
     ) -> OnQueued:
@@ -52,12 +59,6 @@ class DerivedTable(Protocol):
         callback, which runs as soon as the batch is queued. That callback may return a second one,
         which runs when the commit has ended, before the callbacks of the writers.
         """
-        ...
 
-    def proves_object_exists(self, key: bytes) -> bool:
-        """Whether this table proves that the key has an object. Called when no object is found."""
-        ...
-
-    def mark_suspect(self, storage_key: bytes) -> None:
+    def mark_suspect(self, storage_key: bytes) -> None:  # noqa: B027
         """Note that this key's entry may be wrong, because a commit failed or a record is lost."""
-        ...

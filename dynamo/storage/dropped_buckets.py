@@ -22,16 +22,17 @@ Beyond that, the actor is renewed.
 
 
 class DroppedBuckets:
-    """The buckets with dropped objects since the actor was last renewed. Keys are encoded."""
+    """The buckets with dropped objects since the actor was last renewed. Keys are encoded.
+
+    Attributes:
+        count: the number of (partition, bucket) pairs.
+    """
 
     def __init__(self, renew: Callable[[], None]) -> None:
         self._renew = renew
         self._by_partition: dict[bytes, set[bytes]] = {}
-        self._count = 0
+        self.count = 0
         self._last: tuple[bytes, ...] = ()  # the storage key prefix of the last bucket added
-
-    def __bool__(self) -> bool:
-        return self._count > 0
 
     def add(self, storage_key: bytes, key: bytes) -> None:
         """Remember the partition and bucket of an object that is being dropped."""
@@ -46,8 +47,8 @@ class DroppedBuckets:
         self._last = (partition + bucket,)
         if bucket not in (buckets := self._by_partition.setdefault(partition, set())):
             buckets.add(bucket)
-            self._count += 1
-            if self._count > BUCKETS_MAX:
+            self.count += 1
+            if self.count > BUCKETS_MAX:
                 self._renew_actor()
 
     def before_write(self, storage_key: bytes, key: bytes) -> None:
@@ -63,4 +64,4 @@ class DroppedBuckets:
         self._renew()
         self._by_partition.clear()
         self._last = ()
-        self._count = 0
+        self.count = 0

@@ -65,6 +65,8 @@ class ObjectPrefetcher:
 
     Attributes:
         states: keys and states of the large objects that were just fetched, by their storage keys.
+        is_cold: reads often miss the page cache, so small objects need fetching too.
+        is_fetch_needed: `would_wait` may be true for some key.
         size_bytes, is_large: see `LargeObjectSummaries`.
         steps: see `Engine`.
         hint_rows: a function that returns the storage keys at which some keys may have hints, each
@@ -89,21 +91,18 @@ class ObjectPrefetcher:
         self._index = index
         self._storage_key = storage_key
         self._reading: dict[bytes, list[_Fetch]] = {}  # by storage key
+        large.on_exist_changed = self._update_flags
+        engine.on_cold_changed.append(self._update_flags)
+        self._update_flags()
 
-    @property
-    def is_cold(self) -> bool:
-        """Whether reads often miss the page cache, so that small objects need fetching too."""
-        return self._engine.is_cold
+    def _update_flags(self) -> None:
+        self.is_cold = self._engine.is_cold
+        self.is_fetch_needed = self.is_cold or self._large.exist
 
     @property
     def read_delay_s(self) -> float:
         """About how long a fetch waits for the disk now (`Engine.read_delay_s`)."""
         return self._engine.read_delay_s
-
-    @property
-    def is_fetch_needed(self) -> bool:
-        """Whether `would_wait` may be true for any key."""
-        return self._engine.is_cold or self._large.exist
 
     def is_fetch_needed_for(self, keys: Iterable[bytes]) -> bool:
         """Whether `would_wait` may be true for any of these keys."""

@@ -24,7 +24,7 @@ from dynamo.core.merkle import digest_of
 from dynamo.core.objects.summaries import summarize
 from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.errors import CodecError, Corrupted, Overloaded, StorageError
-from dynamo.storage.derived_tables import ObjectChange, OnQueued
+from dynamo.storage.derived_tables import DerivedTable, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import (
     PARTITION_BYTES,
@@ -56,13 +56,14 @@ class _Record(NamedTuple):
     has_old_format: bool
 
 
-class LargeObjectSummaries:
-    """The size, clock and summary of each large object, as a `DerivedTable`. Keys are encoded.
+class LargeObjectSummaries(DerivedTable):
+    """The size, clock and summary of each large object. Keys are encoded.
 
     Attributes:
         exist: whether there is any large object. If not, all further checks can be skipped.
         keys_to_rebuild: keys whose records were found missing or outdated, as an ordered set.
         on_rebuild_needed: called when a key is added to `keys_to_rebuild`.
+        on_exist_changed: called when `exist` may have changed.
     """
 
     def __init__(self, engine: Engine, index: TreeIndex) -> None:
@@ -74,6 +75,7 @@ class LargeObjectSummaries:
         self.exist = False
         self.keys_to_rebuild: dict[bytes, None] = {}
         self.on_rebuild_needed: Callable[[], None] = lambda: None
+        self.on_exist_changed: Callable[[], None] = lambda: None
         self._engine = engine
         self._index = index
         self._keys: set[bytes] = set()
@@ -223,7 +225,11 @@ class LargeObjectSummaries:
                 if error is None:
                     self._keys.discard(key)
                     self._long_keys.pop(_truncated(key), None)
-        self.exist = bool(self._keys) or not self._has_all
+        self._set_exist(bool(self._keys) or not self._has_all)
+
+    def _set_exist(self, exist: bool) -> None:
+        self.exist = self.follows_plain_changes = exist
+        self.on_exist_changed()
 
     def _remember_size(self, key: bytes, size_bytes: int) -> None:
         if size_bytes >= SLOW_PATH_BYTES_MIN and key in self._keys:
@@ -232,20 +238,14 @@ class LargeObjectSummaries:
             self._durable_sizes.pop(key, None)
 
     def _add(self, key: bytes) -> None:
-        self.exist = True
+        if not self.exist:
+            self._set_exist(True)
         if len(self._keys) >= KEYS_MAX:
             self._has_all = False
             return
         self._keys.add(key)
         if PARTITION_BYTES + len(key) >= KEY_BYTES_MAX:
             self._long_keys[_truncated(key)] = key
-
-    def proves_object_exists(self, key: bytes) -> bool:
-        """Always false: this table's rows may be stale, so none proves that an object exists."""
-        return False
-
-    def mark_suspect(self, storage_key: bytes) -> None:
-        """Do nothing: the summary of a damaged record can stay, since each use verifies it."""
 
 
 def summary_row_key(key: bytes) -> bytes:

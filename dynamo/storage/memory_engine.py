@@ -19,8 +19,8 @@ from itertools import accumulate, filterfalse
 from typing import TypeVar
 
 from dynamo.errors import CommitFailed, NoDiskSpace, StorageError
-from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes, may_use_reserve
-from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, StoreSize
+from dynamo.storage.commits import GroupCommitter, QueuedCommit, added_bytes, may_use_reserve
+from dynamo.storage.engine import Operation, PutRow, StoreSize
 from dynamo.storage.memory_cache import SimulatedPageCache
 from dynamo.storage.pending_reads import PendingReads
 from dynamo.storage.steps import RestartableReadRunner
@@ -34,6 +34,7 @@ class SimulatedDisk:
 
     Attributes:
         held_bytes: the size of all values.
+        values: by table and key.
         sorted_keys: the keys of each table.
         bytes_max: the limit of `held_bytes`; data beyond it is refused.
         full: another program has taken all free space, so batches that add data are refused.
@@ -50,7 +51,7 @@ class SimulatedDisk:
         self._kept: SimulatedDisk | None = (
             None  # what a power cut leaves, if `start_losing_fsyncs` was called
         )
-        self._values: dict[Table, dict[bytes, bytes]] = {table: {} for table in Table}
+        self.values: dict[Table, dict[bytes, bytes]] = {table: {} for table in Table}
         self.sorted_keys: dict[Table, list[bytes]] = {table: [] for table in Table}
 
     @property
@@ -74,7 +75,7 @@ class SimulatedDisk:
         """Replace the disk's content by a copy of `source`'s, which then survives a power cut."""
         self._kept = None
         self.held_bytes = source.held_bytes
-        self._values = {table: dict(values) for table, values in source._values.items()}
+        self.values = {table: dict(values) for table, values in source.values.items()}
         self.sorted_keys |= {table: list(keys) for table, keys in source.sorted_keys.items()}
 
     def wipe(self) -> None:
@@ -93,14 +94,14 @@ class SimulatedDisk:
 
     def corrupt(self, table: Table, key: bytes, rng: random.Random) -> None:
         """Flip one bit of a stored value; the key must exist."""
-        value = bytearray(self._values[table][key])
+        value = bytearray(self.values[table][key])
         bit = rng.randrange(len(value) * 8)
         value[bit // 8] ^= 1 << bit % 8
-        self._values[table][key] = bytes(value)
+        self.values[table][key] = bytes(value)
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         """The value of a key, or None."""
-        return self._values[table].get(key)
+        return self.values[table].get(key)
 
     def scan(
         self,
@@ -114,7 +115,7 @@ class SimulatedDisk:
     ) -> list[tuple[bytes, bytes]]:
         """As `Engine.scan`."""
         keys = self.sorted_keys[table]
-        values = self._values[table]
+        values = self.values[table]
         first = bisect_left(keys, start)
         end = len(keys) if stop is None else bisect_left(keys, stop)
         indexes = range(end - 1, first - 1, -1) if reverse else range(first, end)
@@ -142,7 +143,7 @@ class SimulatedDisk:
     def apply(self, operation: Operation) -> None:
         """Apply one operation, even if the disk is full."""
         keys = self.sorted_keys[operation.table]
-        values = self._values[operation.table]
+        values = self.values[operation.table]
         key = operation.key
         self.held_bytes -= len(values.get(key, b""))
         if isinstance(operation, PutRow):
@@ -165,7 +166,7 @@ class CommitFault(enum.Enum):
     FLUSH = enum.auto()
 
 
-class MemoryEngine:
+class MemoryEngine(GroupCommitter):
     """An `Engine` over a `SimulatedDisk`.
 
     Attributes:
@@ -190,30 +191,33 @@ class MemoryEngine:
             delay_s: returns how long the next group commit takes, in seconds.
             queued_bytes_max: as for the real engine.
         """
+        super().__init__(queued_bytes_max, RestartableReadRunner(self))
         self.is_cold = False
+        self.on_cold_changed: list[Callable[[], None]] = []
         self.read_s: Callable[[], float] = lambda: 0.001
         self.cache = SimulatedPageCache(disk.sorted_keys)
         self.on_stall: Callable[[Table], None] = lambda _table: None
-        self.steps = RestartableReadRunner(self)
         self._disk = disk
         self._delay_s = delay_s
-        self._queue = CommitQueue(queued_bytes_max)
         self._pending_reads = PendingReads()
-        self._next_step: asyncio.Handle | None = None  # None: no group commit is under way
+        self._next_step: asyncio.Handle | None = None
         self._under_way: list[QueuedCommit] = []
         self._faults: deque[CommitFault | None] = deque()  # the outcomes of the next batches
-        self._failure: CommitFailed | None = None
-        self._is_closing = False
+        self.failure: CommitFailed | None = None
         self._idle: asyncio.Future[None] | None = None
 
-    @property
-    def failure(self) -> StorageError | None:
-        return self._failure
+    def set_cold(self, is_cold: bool) -> None:
+        """Change `is_cold`."""
+        self.is_cold = is_cold
+        for listener in self.on_cold_changed:
+            listener()
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         if self.is_cold and self.cache.uncached_keys(table, (key,)):
-            self._miss(table, (key,))
-        return self._disk.get(table, key)
+            self.steps.require_cached(table, (key,))
+            self.on_stall(table)
+            self.cache.load(table, (key,))
+        return self._disk.values[table].get(key)
 
     def get_all(self, table: Table, keys: Sequence[bytes]) -> list[bytes | None]:
         if self.is_cold:
@@ -254,11 +258,6 @@ class MemoryEngine:
 
     def count(self, table: Table) -> int:
         return self._disk.count(table)
-
-    def _miss(self, table: Table, keys: Sequence[bytes]) -> None:
-        self.steps.require_cached(table, keys)
-        self.on_stall(table)
-        self.cache.load(table, keys)
 
     def _read_ranges(self, *ranges: KeyRange) -> None:
         self.steps.require_ranges_cached(*ranges)
@@ -320,24 +319,8 @@ class MemoryEngine:
         else:
             on_done()
 
-    def commit(self, batch: Sequence[Operation], on_commit: OnCommit) -> None:
-        assert not self._is_closing, "commit after close"
-        self._queue.add(batch, on_commit)
-        self.steps.may_restart = False
-        if self._next_step is None:
-            self._next_step = asyncio.get_running_loop().call_soon(self._start_group)
-
-    @property
-    def large_queued_bytes(self) -> int:
-        return self._queue.large_queued_bytes
-
-    @property
-    def queued_bytes(self) -> int:
-        return self._queue.queued_bytes
-
-    @property
-    def commit_delay_s(self) -> float:
-        return self._queue.delay_s
+    def _schedule_group(self) -> None:
+        self._next_step = asyncio.get_running_loop().call_soon(self._start_group)
 
     @property
     def read_delay_s(self) -> float:
@@ -363,13 +346,9 @@ class MemoryEngine:
     def spare_bytes(self) -> int:
         return self._disk.spare_bytes
 
-    @property
-    def commit_counts(self) -> CommitCounts:
-        return self._queue.counts
-
     async def close(self) -> None:
         self._is_closing = True
-        if self._next_step is not None:
+        if self._is_group_under_way:
             self._idle = asyncio.get_running_loop().create_future()
             await self._idle
 
@@ -402,8 +381,8 @@ class MemoryEngine:
         self._faults.extend([*[None] * after, fault])
 
     def _start_group(self) -> None:
-        group = self._queue.take_commit_group()
-        if self._failure is None:
+        group = self._take_group()
+        if self.failure is None:
             self._under_way = group
         delay_s = self._delay_s()
         if delay_s > 0:
@@ -414,22 +393,22 @@ class MemoryEngine:
 
     def _end_group(self, group: Sequence[QueuedCommit]) -> None:
         errors = self._store(group)
-        if self._failure is None:
+        if self.failure is None:
             self._under_way = []
-        if self._queue:
-            self._next_step = asyncio.get_running_loop().call_soon(self._start_group)
+        if self._next_group:
+            self._schedule_group()
         else:
-            self._next_step = None
+            self._is_group_under_way = False
             if self._idle is not None:
                 self._idle.set_result(None)
-        self._queue.finish_commit_group(group, errors)
+        self._finish_group(group, errors)
 
     def _store(self, group: Sequence[QueuedCommit]) -> list[StorageError | None]:
         faults = [self._faults.popleft() if self._faults else None for _ in group]
         if CommitFault.FLUSH in faults:
-            self._failure = CommitFailed("the disk failed to flush")
-        if self._failure is not None:
-            return [self._failure] * len(group)
+            self.failure = CommitFailed("the disk failed to flush")
+        if self.failure is not None:
+            return [self.failure] * len(group)
         errors: list[StorageError | None] = []
         for commit, fault in zip(group, faults, strict=True):
             is_stored = fault is not CommitFault.FULL and self._disk.store(commit.batch)

@@ -48,6 +48,7 @@ class ObjectReader:
     Attributes:
         corrupted: how many records were found lost (corrupt or missing).
         repaired: how many of them were replaced since, by another replica's copy or by a new write.
+        partition_of: the partition of an encoded key.
         large: which objects are large.
         fetcher: reads objects off the loop, ahead of the methods here.
         steps: restarts code that calls these methods, rather than let it block on a slow disk.
@@ -74,32 +75,25 @@ class ObjectReader:
         """
         index = index or TreeIndex(engine, partition_of)
         self.large = LargeObjectSummaries(engine, index)
-        self.fetcher = ObjectPrefetcher(engine, self.large, index, self._storage_key)
+        self.fetcher = ObjectPrefetcher(engine, self.large, index, self.storage_key)
         self._fetched = self.fetcher.states
         self.steps = engine.steps
         self.corrupted = 0
         self.repaired = 0
         self._engine = engine
         self._index = index
-        self._partition_of = partition_of
+        self.partition_of = partition_of
         self._on_loss = on_loss
         self._lost: list[bytes] = []  # storage keys, in order
 
-    def partition_of(self, key: bytes) -> int:
-        """The partition of an encoded key."""
-        return self._partition_of(key)
-
     def storage_key(self, key: bytes) -> bytes:
         """The storage key of the record of an encoded key."""
-        return self._storage_key(key)
+        prefix = self.partition_of(key).to_bytes(PARTITION_BYTES)
+        return prefix + key if len(key) < CUT_BYTES else storage_key_of(prefix, key)
 
     def storage_keys_of(self, keys: Iterable[bytes]) -> list[bytes]:
         """`storage_key` for each key."""
-        return list(map(self._storage_key, keys))
-
-    def _storage_key(self, key: bytes) -> bytes:
-        prefix = self._partition_of(key).to_bytes(PARTITION_BYTES)
-        return prefix + key if len(key) < CUT_BYTES else storage_key_of(prefix, key)
+        return list(map(self.storage_key, keys))
 
     # -- one object ------------------------------------------------------------------------------
 
@@ -109,7 +103,7 @@ class ObjectReader:
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._committed(self._storage_key(key))
+        return self._committed(self.storage_key(key))
 
     def clock(self, key: bytes) -> bytes | None:
         """The encoded clock of what `get` returns. A large object is not read for it.
@@ -119,7 +113,7 @@ class ObjectReader:
         """
         if self.large.exist and not self.is_lost(key) and (clock := self.large.clock(key)):
             return clock
-        state = self._committed(self._storage_key(key))
+        state = self._committed(self.storage_key(key))
         return state and clock_of(state)
 
     def summary(self, key: bytes) -> bytes | None:
@@ -132,7 +126,7 @@ class ObjectReader:
         """
         if self.large.exist and (summary := self.large.summary(key)) and not self.is_lost(key):
             return summary
-        state = self._committed(self._storage_key(key))
+        state = self._committed(self.storage_key(key))
         if state is not None and len(state) >= SLOW_PATH_BYTES_MIN:
             self.large.rebuild_later(key)
         return state
@@ -146,7 +140,7 @@ class ObjectReader:
         found = {}
         size_bytes = 0
         for storage_key, key in keys.items():
-            is_intact = storage_key == self._storage_key(key) and not self._is_lost(storage_key)
+            is_intact = storage_key == self.storage_key(key) and not self._is_lost(storage_key)
             if is_intact and (summary := self.large.summary(key)):
                 found[storage_key] = (key, summary)
                 size_bytes += len(summary)
@@ -161,18 +155,19 @@ class ObjectReader:
         """
         if self._lost or (self.large.exist and self.large.among(keys)):
             return None
-        return self._states_at(self.storage_keys_of(keys))
+        return self._states_at(list(map(self.storage_key, keys)))
 
     def _states_at(self, storage_keys: Sequence[bytes]) -> list[bytes] | None:
         """The durable states of small objects, with b"" for nothing; None if one is unreadable."""
+        states = []
         try:
-            rows = zip(storage_keys, self._engine.get_all(_TABLE, storage_keys), strict=True)
-            return [
-                b"" if record is None else unseal(storage_key, PARTITION_BYTES, record)[1]
-                for storage_key, record in rows
-            ]
+            for at, record in enumerate(self._engine.get_all(_TABLE, storage_keys)):
+                states.append(
+                    b"" if record is None else unseal(storage_keys[at], PARTITION_BYTES, record)[1]
+                )
         except StorageError:
             return None
+        return states
 
     def _committed(self, storage_key: bytes) -> bytes | None:
         if self._fetched and storage_key in self._fetched:
@@ -201,7 +196,7 @@ class ObjectReader:
 
     def is_lost(self, key: bytes) -> bool:
         """Whether a key's record was found corrupt or missing, and not replaced since."""
-        return bool(self._lost) and self._is_lost(self._storage_key(key))
+        return bool(self._lost) and self._is_lost(self.storage_key(key))
 
     @property
     def has_lost_records(self) -> bool:
@@ -283,7 +278,7 @@ class ObjectReader:
             StorageError: the disk cannot be read.
         """
         key = storage_key[PARTITION_BYTES:]
-        if self._storage_key(key) == storage_key:
+        if self.storage_key(key) == storage_key:
             return key
         found = await self.fetcher.read_key_and_state_at(storage_key)
         if (
@@ -350,7 +345,7 @@ class ObjectReader:
         start: bytes | None = prefix + bucket
         stop = prefix_range_end(prefix + bucket)
         if after:
-            held = self.summary(after) if self._partition_of(after) == partition else None
+            held = self.summary(after) if self.partition_of(after) == partition else None
             start = _next_storage_key(prefix, after, is_live=held is not None and shows_value(held))
         found: list[tuple[bytes, bytes]] = []
         size_bytes = 0
@@ -470,9 +465,7 @@ class ObjectReader:
             key = storage_key[PARTITION_BYTES:]
             try:
                 decode_key(key)
-            except (
-                CodecError
-            ):  # damaged storage key; `DerivedTable.proves_object_exists` detects the loss
+            except CodecError:  # a damaged storage key; the next write of the key detects the loss
                 continue
             lost.append((storage_key, key))
         return lost

@@ -24,17 +24,20 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
+import msgspec
+
 from dynamo.core.chunks.heads import content_bytes
 from dynamo.core.encoding.codec import (
     clock_of,
     decode_siblings,
     encode_siblings,
     highest_counter,
-    is_single_plain_value,
+    plain_kind_of,
     supersedes,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.objects.dead_keys import death_ms
+from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.core.versioning.actors import DotGenerator, RetiredActor
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import NoDiskSpace, StorageError, if_unused
@@ -68,28 +71,32 @@ The caller decides what is written and what it supersedes, see `Siblings.write`.
 """
 
 
-class _Followers(list[OnCommit]):
-    """The callbacks that wait for one commit.
+class _Commit(msgspec.Struct, eq=False):
+    """A batch of changes on its way to the disk.
 
     Attributes:
-        is_used: one of the commit's states was read before it was durable. So that state may be
-            stored or sent as part of a later one, even if this commit fails.
+        table_callbacks: those of the derived tables, which run first.
+        followers: the callbacks that wait for it, beginning with that of its writer.
+        is_used: one of its states was read before it was durable. So that state may be stored or
+            sent as part of a later one, even if this commit fails.
+        may_be_definite: see `ObjectStore._commit`.
     """
 
-    is_used = False
+    changes: list[ObjectChange]
+    table_callbacks: list[OnCommit] = []
+    followers: list[OnCommit] = []
+    is_used: bool = False
+    may_be_definite: bool = False
 
-    def tell(self, on_done: OnCommit, error: StorageError | None) -> None:
-        on_done(error if error is None or self.is_used else if_unused(error))
 
-
-_Pending = tuple[bytes, _Followers, bytes]
-"""A key's newest state (b"" if it is being removed), its commit's callbacks, and the key."""
+_Pending = tuple[bytes, _Commit, bytes]
+"""A key's newest state (b"" if it is being removed), its commit, and the key."""
 
 _Merge = tuple[bytes, Siblings, Siblings]
 """An encoded key, the state that was held, and the merged state."""
 
-_Awaited = dict[int, _Followers]
-"""The commits to wait for, each as its list of callbacks, keyed by the list's `id`."""
+_Awaited = dict[_Commit, None]
+"""The commits to wait for, as an ordered set."""
 
 
 class ObjectStore(ObjectReader):
@@ -138,7 +145,7 @@ class ObjectStore(ObjectReader):
         super().__init__(engine, partition_of, self._mark_suspect, index)
         self.dot_generator = DotGenerator(lambda: rng.randbytes(ACTOR_BYTES), owner)
         self.space = FreeSpaceTracker(engine)
-        self.chunks = ChunkStore(engine, self._storage_key, self.space)
+        self.chunks = ChunkStore(engine, self.storage_key, self.space)
         self.unverified = UnverifiedKeys(engine, self.is_lost)
         self.dead_spans = DeadSpans(engine, _TABLE)
         self._derived_tables = [self.chunks, *derived_tables, self.large]
@@ -165,7 +172,7 @@ class ObjectStore(ObjectReader):
     def retire_actor(self) -> RetiredActor | None:
         """Stop using the actor. Returns it only if the disk is known to hold all of its writes."""
         retired = self.dot_generator.retire_actor()
-        return None if self._pending or self._dropped else retired
+        return None if self._pending or self._dropped.count else retired
 
     def add_derived_table(self, derived_table: DerivedTable) -> None:
         """Register a derived table for all later changes."""
@@ -187,13 +194,13 @@ class ObjectStore(ObjectReader):
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._newest(self._storage_key(key)) or None
+        return self._newest(self.storage_key(key)) or None
 
     def keys_with_stalled_writes(self, keys: Iterable[bytes], delay_s: float) -> Collection[bytes]:
         """Those of `keys` that have uncommitted writes, if flushes take `delay_s` or longer."""
         if not self._pending or self._engine.commit_delay_s < delay_s:
             return ()
-        return {key for key in keys if self._storage_key(key) in self._pending}
+        return {key for key in keys if self.storage_key(key) in self._pending}
 
     def stalled_states(
         self, partitions: Iterable[int], prefix: bytes, delay_s: float
@@ -214,7 +221,7 @@ class ObjectStore(ObjectReader):
 
     def has_pending_change(self, key: bytes) -> bool:
         """Whether a change of a key is waiting for the disk."""
-        return self._storage_key(key) in self._pending
+        return self.storage_key(key) in self._pending
 
     def newest_summaries_at(self, storage_keys: Sequence[bytes]) -> Iterable[bytes]:
         """The `summary` of each `newest_state`, with b"" for nothing; valid until the next await.
@@ -242,7 +249,7 @@ class ObjectStore(ObjectReader):
     def get_and_repair_summary(self, key: bytes) -> bytes | None:
         """Like `get`, and also repairs the key's entry in the table of large objects."""
         state = self.get(key)
-        if self._storage_key(key) not in self._pending:
+        if self.storage_key(key) not in self._pending:
             self.large.repair(key, state or b"")
         return state
 
@@ -251,7 +258,7 @@ class ObjectStore(ObjectReader):
 
         The call never happens before this method returns.
         """
-        self._commit([ObjectChange(self._storage_key(key), key, b"", b"")], on_done, {})
+        self._commit([ObjectChange(self.storage_key(key), key, b"", b"")], on_done, {})
 
     # -- changes ---------------------------------------------------------------------------------
 
@@ -259,7 +266,7 @@ class ObjectStore(ObjectReader):
         """A key's change in a batch. If there is none, add one that keeps the newest state."""
         change = batch.get(key)
         if change is None:
-            storage_key = self._storage_key(key)
+            storage_key = self.storage_key(key)
             read = self._newest if storage_key in self._pending else self._committed
             held = read(storage_key) or b""
             change = batch[key] = ObjectChange(storage_key, key, held, held)
@@ -310,9 +317,9 @@ class ObjectStore(ObjectReader):
 
         One seek replaces a lookup for each key.
         """
-        if self._partition_of(states[0][0]) != self._partition_of(states[-1][0]):
+        if self.partition_of(states[0][0]) != self.partition_of(states[-1][0]):
             return None
-        by_storage_key = {self._storage_key(row[0]): row for row in states}
+        by_storage_key = {self.storage_key(row[0]): row for row in states}
         if (
             len(by_storage_key) < len(states)
             or not self._pending.keys().isdisjoint(by_storage_key.keys())
@@ -338,7 +345,7 @@ class ObjectStore(ObjectReader):
         if (
             self.space.is_full(len(incoming))
             and death_ms(incoming) is not None
-            and not self.space.is_reserve_allowed(self._storage_key(key))
+            and not self.space.is_reserve_allowed(self.storage_key(key))
         ):
             # Refuse a tombstone or expiring value before the commit. A failed commit would restart
             # the grace period after which the key is collected.
@@ -394,12 +401,14 @@ class ObjectStore(ObjectReader):
         for key, make_state in writes:
             change = self._change_of(key, batch)
             held = change.after
-            if not held and change.storage_key not in self._pending and self._is_missed(key):
-                self._lose(change.storage_key)
-            self._dropped.before_write(change.storage_key, key)
+            if not held and change.storage_key not in self._pending and self._index.has_entry(key):
+                self._lose(change.storage_key)  # gone without a trace, as if its key was damaged
+            if self._dropped.count:
+                self._dropped.before_write(change.storage_key, key)
             state = decode_siblings(held)
             # The dot is made only here, since the checks above may have renewed the actor.
-            after = encode_siblings(make_state(state, *self.dot_generator.next_dot()))
+            actor, minted_count = self.dot_generator.next_dot()
+            after = encode_siblings(make_state(state, actor, minted_count))
             size_bytes += len(held) + len(after)
             if states and size_bytes > _BATCH_BYTES_MAX:
                 break
@@ -414,12 +423,6 @@ class ObjectStore(ObjectReader):
         if self.on_written is not None:
             self.on_written(batch.keys())
         return states
-
-    def _is_missed(self, key: bytes) -> bool:
-        """Whether a record is gone without a trace, as when the disk damaged its key."""
-        return any(
-            derived_table.proves_object_exists(key) for derived_table in self._derived_tables
-        )
 
     def drop_unread_objects(self, digests: Mapping[bytes, int], on_done: OnCommit) -> int:
         """Remove objects that other nodes hold, in one commit and without reading them.
@@ -437,7 +440,7 @@ class ObjectStore(ObjectReader):
         """
         changes = []
         for key, digest in digests.items():
-            if (storage_key := self._storage_key(key)) not in self._pending:
+            if (storage_key := self.storage_key(key)) not in self._pending:
                 self._dropped.add(storage_key, key)
                 changes.append(ObjectChange(storage_key, key, UNREAD, b"", digest))
         self._commit(changes, on_done, {})
@@ -523,7 +526,7 @@ class ObjectStore(ObjectReader):
                 self.get(key)  # the read registers the loss
             on_done(error)
 
-        self._engine.commit([PutRow(_TABLE, self._storage_key(key), b"lost")], stored)
+        self._engine.commit([PutRow(_TABLE, self.storage_key(key), b"lost")], stored)
 
     def _is_collected(self, key: bytes, state: bytes) -> bool:
         if self._collected.is_empty or death_ms(state) is None:
@@ -545,65 +548,65 @@ class ObjectStore(ObjectReader):
         With `may_be_definite`, the caller guarantees that none of its states is stored unless this
         batch is. A full disk can then be reported as a failure that certainly had no effect.
         """
-        self._queue(batch, awaited)
+        own = self._queue(batch, awaited)
         if not awaited:
             asyncio.get_running_loop().call_soon(on_done, None)
         elif len(awaited) > 1:
             on_done = _after_all(len(awaited), on_done)
-        elif may_be_definite:
-            on_done = partial(next(iter(awaited.values())).tell, on_done)
-        for followers in awaited.values():
-            followers.append(on_done)
+        elif own is not None:
+            own.may_be_definite = may_be_definite
+        for commit in awaited:
+            commit.followers.append(on_done)
 
-    def _queue(self, batch: Iterable[ObjectChange], awaited: _Awaited) -> None:
-        """Queue the changes as one commit.
+    def _queue(self, batch: Iterable[ObjectChange], awaited: _Awaited) -> _Commit | None:
+        """Queue the changes as one commit, and return it; None if nothing changes.
 
         Adds that commit to `awaited`, and also the pending commit of each key that does not change.
         """
         pending = self._pending
         changes: list[ObjectChange] = []
-        operations = list(self.extra_operations)
+        operations = [*self.extra_operations]
+        are_all_plain = True
         for change in batch:
             storage_key = change.storage_key
-            before = change.before
             after = change.after
-            if after is not before:
-                if after and self.check_write is not None:
+            if after is change.before:
+                if storage_key in pending:
+                    awaited[pending[storage_key][1]] = None
+                continue
+            changes.append(change)
+            if after:
+                if self.check_write is not None:
                     self.check_write(change.key, after)
-                change.is_plain = is_single_plain_value(after) and (
-                    not before or is_single_plain_value(before)
-                )
-                changes.append(change)
-                shorten = change.key.startswith(self.shortened)
-                operations.append(
-                    PutRow(_TABLE, storage_key, seal(storage_key, change.key, after, shorten))
-                    if after
-                    else DeleteRow(_TABLE, storage_key)
-                )
-            elif (earlier := pending.get(storage_key)) is not None:
-                awaited[id(earlier[1])] = earlier[1]
-        if changes:
-            if (
-                self.space.is_near
-                and not self.has_free_space
-                and all(map(self._counts_as_removal, changes))
-            ):
-                operations = RemovalBatch(operations)
-            followers = _Followers()
-            on_queued = [
-                derived_table.add_derived_operations(changes, operations)
-                for derived_table in self._derived_tables
-            ]
-            if self._lost:
-                on_queued.append(self.unverified.add_derived_operations(changes, operations))
-            self._engine.commit(operations, partial(self._ended, changes, followers))
-            for queued in filter(None, on_queued):
-                if ended := queued():
-                    followers.append(ended)
-            for change in changes:
-                pending[change.storage_key] = change.after, followers, change.key
-                change.before = b""  # frees the old state's memory
-            awaited[id(followers)] = followers
+                record = seal(storage_key, change.key, after, change.key.startswith(self.shortened))
+                operations.append(PutRow(_TABLE, storage_key, record))
+                if len(after) < SLOW_PATH_BYTES_MIN and (kind := plain_kind_of(after)):
+                    change.is_plain = not change.before or plain_kind_of(change.before) == kind
+            else:
+                operations.append(DeleteRow(_TABLE, storage_key))
+            are_all_plain &= change.is_plain
+        if not changes:
+            return None
+        is_full = self.space.is_near and not self.has_free_space
+        if is_full and all(map(self._counts_as_removal, changes)):
+            operations = RemovalBatch(operations)
+        on_queued = [
+            table.add_derived_operations(changes, operations)
+            for table in self._derived_tables
+            if table.follows_plain_changes or not are_all_plain
+        ]
+        if self._lost:
+            on_queued.append(self.unverified.add_derived_operations(changes, operations))
+        commit = _Commit(changes)
+        self._engine.commit(operations, partial(self._ended, commit))
+        for queued in on_queued:
+            if queued and (ended := queued()):
+                commit.table_callbacks.append(ended)
+        for change in changes:
+            pending[change.storage_key] = change.after, commit, change.key
+            change.before = b""  # frees the old state's memory
+        awaited[commit] = None
+        return commit
 
     def _counts_as_removal(self, change: ObjectChange) -> bool:
         """Whether a change counts as a removal, which may use the disk reserve.
@@ -617,14 +620,13 @@ class ObjectStore(ObjectReader):
         left_bytes = content_bytes(after)
         return left_bytes == 0 or left_bytes < content_bytes(before)
 
-    def _ended(
-        self, changes: list[ObjectChange], followers: list[OnCommit], error: StorageError | None
-    ) -> None:
+    def _ended(self, commit: _Commit, error: StorageError | None) -> None:
         pending = self._pending
-        self.chunks.on_commit_ended(changes, error)
-        for change in changes:
+        for table_callback in commit.table_callbacks:
+            table_callback(error)
+        for change in commit.changes:
             storage_key = change.storage_key
-            if pending[storage_key][1] is followers:
+            if pending[storage_key][1] is commit:
                 del pending[storage_key]
             if self.dead_spans.edges and change.after:
                 self.dead_spans.exclude(storage_key)
@@ -636,19 +638,23 @@ class ObjectStore(ObjectReader):
                     self.repaired += 1
                 self.chunks.chunks_at(storage_key).sweep_later()
         if self.on_stored is not None and error is None:
-            for change in changes:
+            for change in commit.changes:
                 if change.after:
                     self.on_stored(change.key, change.after)
-        for follower in followers:
+        outcome = error
+        if error is not None and commit.may_be_definite and not commit.is_used:
+            outcome = if_unused(error)
+        for follower in commit.followers:
             try:
-                follower(error)
+                follower(outcome)
             except Exception as failure:  # the other callbacks must still run
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": "commit callback failed", "exception": failure}
                 )
-        # The callbacks refer back to this list. As a reference cycle, it would keep their requests
+            outcome = error  # only the writer's own outcome can be definite
+        # A callback may refer back to the commit. As a reference cycle, it would keep the requests
         # alive until a garbage collection, which would then pause the node to free them all.
-        followers.clear()
+        commit.followers.clear()
 
 
 def _after_all(commits: int, on_done: OnCommit) -> OnCommit:

@@ -16,7 +16,7 @@ from typing import Final
 from dynamo.core.encoding.codec import are_all_stamped, stamps_in
 from dynamo.core.versioning.stamps import INSTANT_US_MAX, latest_timestamp_us
 from dynamo.errors import StorageError
-from dynamo.storage.derived_tables import ObjectChange, OnQueued
+from dynamo.storage.derived_tables import DerivedTable, ObjectChange, OnQueued
 from dynamo.storage.engine import Engine, OnCommit, Operation, PutRow
 from dynamo.storage.tables import Table
 
@@ -24,7 +24,7 @@ _FLOOR: Final = b"floor"
 _TERM: Final = b"term/%d"
 
 
-class PaxosPromiseStore:
+class PaxosPromiseStore(DerivedTable):
     """One node's Paxos promises.
 
     The node obeys a promise at once, but confirms it to the coordinator only when it is durable.
@@ -112,13 +112,6 @@ class PaxosPromiseStore:
         floor_us = min(max(lost_us, self.floor_us), INSTANT_US_MAX)
         batch.append(_floor_row(floor_us))
         return partial(self._raise_floor, floor_us)
-
-    def proves_object_exists(self, key: bytes) -> bool:
-        """Always false: promises are not kept by key."""
-        return False
-
-    def mark_suspect(self, storage_key: bytes) -> None:
-        """Do nothing: a failed commit can only leave `floor_us` too high, which is harmless."""
 
 
 def _floor_row(floor_us: int) -> PutRow:

@@ -23,7 +23,7 @@ from dynamo.core.ids import generation_prefix
 from dynamo.core.queries.rows import encode_term_prefix
 from dynamo.errors import StorageError
 from dynamo.storage.dead_spans import DeadSpans
-from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
+from dynamo.storage.derived_tables import UNREAD, DerivedTable, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import storage_key_of
 from dynamo.storage.tables import Table
@@ -43,8 +43,8 @@ _encode_storage_keys = msgspec.msgpack.Encoder().encode
 _decode_storage_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
-class SecondaryIndex:
-    """The index entries of one node, a `DerivedTable` of its objects. Keys and states are encoded.
+class SecondaryIndex(DerivedTable):
+    """The index entries of one node. Keys and states are encoded.
 
     Attributes:
         is_complete: whether older objects have their entries too
@@ -145,10 +145,6 @@ class SecondaryIndex:
             storage_key for storage_key in storage_keys if 0 < len(storage_key) <= KEY_BYTES_MAX
         ]
 
-    def proves_object_exists(self, key: bytes) -> bool:
-        """Always false: there may be an entry without an object."""
-        return False
-
     def mark_suspect(self, storage_key: bytes) -> None:
         """Note that an object may be corrupt, so that its next change looks up its old entries.
 
@@ -156,6 +152,7 @@ class SecondaryIndex:
         """
         if self._is_used and len(self._lost) < _LOST_MAX:
             self._lost.add(storage_key)
+            self.follows_plain_changes = True
 
     def is_up_to_date(self, object_storage_key: bytes, key: bytes, state: bytes) -> bool:
         """Whether the durable index entries of an object are those that this state should have.

@@ -49,9 +49,11 @@ class PageCache(Protocol):
 
     Attributes:
         is_cold: reads often have to wait for the disk, so they should be prefetched.
+        on_cold_changed: called after `is_cold` has changed.
     """
 
     is_cold: bool
+    on_cold_changed: list[Callable[[], None]]
 
     def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
         """The keys for which `get` would wait for the disk; none unless `is_cold`."""

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from dynamo.core.chunks.heads import bytes_with_chunks
 from dynamo.core.objects.dead_keys import death_ms
-from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
+from dynamo.storage.derived_tables import UNREAD, DerivedTable, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import (
     PARTITION_BYTES,
@@ -252,7 +252,7 @@ class DeadKeyList:
         return DeadKeyEntry(key, int.from_bytes(entry[:_TIME_BYTES]), size_bytes)
 
 
-class TombstoneStore(DeadKeyList):
+class TombstoneStore(DeadKeyList, DerivedTable):
     """The list of tombstones. As a `DerivedTable`, it updates this list and the expiry list.
 
     Attributes:
@@ -334,10 +334,6 @@ class TombstoneStore(DeadKeyList):
             self._on_gone(storage_key)
             if entered is not None:
                 entered.stored += 1
-
-    def proves_object_exists(self, key: bytes) -> bool:
-        """Always false: there may be an entry without an object."""
-        return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
         """Report a possibly lost value to `on_gone`. A stale entry is removed when it is read."""

@@ -17,7 +17,7 @@ from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, key_position_in_tree, leaf_count_of
 from dynamo.errors import Corrupted
 from dynamo.storage.bucket_ns import BucketReplicaCounts
-from dynamo.storage.derived_tables import ObjectChange, OnQueued
+from dynamo.storage.derived_tables import DerivedTable, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix
 from dynamo.storage.tables import Table
@@ -52,8 +52,8 @@ _Toggle = tuple[bytes, int, int, bytes, int, int]
 Key, partition, position, storage key, the XOR of old and new digest, new digest."""
 
 
-class MerkleTrees:
-    """The trees of one node, a `DerivedTable` of its objects. Keys are encoded.
+class MerkleTrees(DerivedTable):
+    """The trees of one node. Keys are encoded.
 
     Attributes:
         index: reads what is on the disk.
@@ -64,6 +64,8 @@ class MerkleTrees:
         complete: every object has its entry in the index.
         mended: how many partitions had their trees replaced, because they differed from the index.
     """
+
+    follows_plain_changes = True
 
     def __init__(
         self,
@@ -159,10 +161,6 @@ class MerkleTrees:
             self._changes = 0
             self.on_checkpoint_due()
         return on_queued and on_queued()
-
-    def proves_object_exists(self, key: bytes) -> bool:
-        """Whether the key has an entry, and so must have an object."""
-        return self.index.has_entry(key)
 
     def mark_suspect(self, storage_key: bytes) -> None:
         """Schedule a recheck of an entry whose object was lost or whose commit failed."""

@@ -6,8 +6,8 @@ from dynamo.node.assembly.assembly import NodeAssembly
 from dynamo.node.stores.actor_tickets import ActorKeeper, ActorTokenHolder
 from dynamo.rpc.messages.membership import ActorTokenVerdict
 from dynamo.storage.actor_ticket import ActorTicket, ticket_row
-from dynamo.storage.dropped_buckets import DroppedBuckets
 from dynamo.storage.engine import PutRow
+from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
 
@@ -67,7 +67,11 @@ def writes_the_ticket_before_commits_end():
 
 
 def forgets_dropped_objects():
-    return patch.object(DroppedBuckets, "__bool__", lambda _dropped: False)
+    def retire_actor(objects):
+        retired = objects.dot_generator.retire_actor()
+        return None if objects._pending else retired
+
+    return patch.object(ObjectStore, "retire_actor", retire_actor)
 
 
 def ignores_the_lineage():

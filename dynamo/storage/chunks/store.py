@@ -11,8 +11,8 @@ from dynamo.errors import StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkStoreContext, KeyChunks, Roots
 from dynamo.storage.chunks.rows import chunk_row_prefix
-from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
-from dynamo.storage.engine import Engine, Operation, RemovalBatch
+from dynamo.storage.derived_tables import UNREAD, DerivedTable, ObjectChange, OnQueued
+from dynamo.storage.engine import Engine, OnCommit, Operation, RemovalBatch
 from dynamo.storage.free_space import FreeSpaceTracker
 from dynamo.storage.records import PARTITION_BYTES, prefix_range_end, unseal
 from dynamo.storage.tables import KeyRange, Table
@@ -26,8 +26,10 @@ _Planned = list[tuple[KeyChunks, ChunkBatch, bool]]
 """For each changed key: its chunks, its planned batch, and whether its old roots are unknown."""
 
 
-class ChunkStore:
+class ChunkStore(DerivedTable):
     """The chunks of all keys of a node.
+
+    A corrupt record's chunks stay, so that its repair need not resend them.
 
     Attributes:
         busy: the keys that have a pending commit, pinned chunks or garbage, by storage key.
@@ -53,7 +55,6 @@ class ChunkStore:
             engine, space, self.cache, self._roots_at, self.sweep_later, self._note
         )
         self._keys: WeakValueDictionary[bytes, KeyChunks] = WeakValueDictionary()
-        self._queued: dict[int, _Planned] = {}  # by the id of the list of changes
         self.sweep_later(b"")  # the last process may have left garbage
 
     def chunks_of(self, key: bytes) -> KeyChunks:
@@ -103,6 +104,7 @@ class ChunkStore:
             self.busy.pop(chunks.storage_key, None)
         else:
             self.busy[chunks.storage_key] = chunks
+        self.follows_plain_changes = bool(self.busy)
         if chunks.garbage.waiting:
             self.with_garbage[chunks.storage_key] = chunks
         else:
@@ -151,27 +153,19 @@ class ChunkStore:
                 )
                 own.is_removal = isinstance(batch, RemovalBatch)
                 batch += chunks.engine_operations(own)
-        return partial(self._on_queued, id(changes), planned) if planned else None
+        return partial(self._on_queued, planned) if planned else None
 
     def _has_rows(self, storage_key: bytes) -> bool:
         prefix = chunk_row_prefix(storage_key)
         return bool(self.engine.keys(Table.CHUNKS, prefix, prefix_range_end(prefix), 1))
 
-    def _on_queued(self, name: int, planned: _Planned) -> None:
+    def _on_queued(self, planned: _Planned) -> OnCommit:
         for chunks, batch, _ in planned:
-            self._queued[name] = planned
             chunks.on_batch_queued(batch)
+        return partial(self._on_ended, planned)
 
-    def on_commit_ended(self, changes: Sequence[ObjectChange], error: StorageError | None) -> None:
-        """Record the outcome of committing changes that were passed to `add_derived_operations`."""
-        for chunks, batch, is_unknown in self._queued.pop(id(changes), ()):
+    def _on_ended(self, planned: _Planned, error: StorageError | None) -> None:
+        for chunks, batch, is_unknown in planned:
             chunks.on_batch_ended(batch, None, error)
             if is_unknown:
                 chunks.sweep_later()
-
-    def proves_object_exists(self, key: bytes) -> bool:
-        """Always false: chunks may outlive their object's record, or arrive before it."""
-        return False
-
-    def mark_suspect(self, storage_key: bytes) -> None:
-        """Do nothing: a corrupt record's chunks stay, so that its repair need not resend them."""

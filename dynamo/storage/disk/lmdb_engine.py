@@ -23,7 +23,7 @@ from dynamo.core.rebalancing.shared_disks import DiskSpace
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import Corrupted, StartupError, StorageError
 from dynamo.settings.schema import MAP_BYTES_UNLIMITED
-from dynamo.storage.commits import SLOW_COMMIT_S, CommitQueue, QueuedCommit
+from dynamo.storage.commits import SLOW_COMMIT_S, GroupCommitter, QueuedCommit
 from dynamo.storage.disk.cached_keys import CachedKeys
 from dynamo.storage.disk.lmdb_check import DAMAGE_ERRORS, DATA_FILE, REMEDY, describe_damage
 from dynamo.storage.disk.lmdb_store import LmdbStore
@@ -31,7 +31,7 @@ from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.log.schedule import is_due
 from dynamo.storage.disk.readers import ReaderThreads
-from dynamo.storage.engine import Batch, CommitCounts, OnCommit, StoreSize
+from dynamo.storage.engine import Batch, StoreSize
 from dynamo.storage.steps import RestartableReadRunner
 from dynamo.storage.tables import KeyRange, Table, TableKeys
 
@@ -61,7 +61,7 @@ _LOG_LIMITS: Final = LogLimits()
 _T = TypeVar("_T")
 
 
-class LmdbEngine:
+class LmdbEngine(GroupCommitter):
     """An `Engine` backed by a directory. Created and used on the event loop."""
 
     def __init__(
@@ -89,6 +89,7 @@ class LmdbEngine:
         Raises:
             StartupError: the store cannot be opened.
         """
+        super().__init__(queued_bytes_max, RestartableReadRunner(self, time.thread_time))
         sync = durability == "fsync"
         try:
             with ExitStack() as opened:
@@ -113,13 +114,10 @@ class LmdbEngine:
         self.first_keys = overlay.first_keys
         self.may_hold = overlay.may_hold
         self.is_cold = False
-        self.steps = RestartableReadRunner(self, time.thread_time)
+        self.on_cold_changed: list[Callable[[], None]] = []
         self._cached_keys = CachedKeys(overlay, self._lmdb.pages)
         sys.setswitchinterval(min(_SWITCH_INTERVAL_S, sys.getswitchinterval()))
         self._loop = asyncio.get_running_loop()
-        self._queue = CommitQueue(queued_bytes_max)
-        self._is_group_under_way = False
-        self._is_closing = False
         self._closed: asyncio.Future[None] = self._loop.create_future()
         self._removed_memtables: list[Memtable] = []
         self._idle_s = log_limits.rest_s
@@ -141,6 +139,8 @@ class LmdbEngine:
         self.is_cold = self._lmdb.is_cold = is_cold
         self._overlay.steps = self.steps if is_cold else None
         self._cached_keys.clear()
+        for listener in self.on_cold_changed:
+            listener()
 
     def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
         return self._cached_keys.uncached_keys(table, keys) if self.is_cold else ()
@@ -175,28 +175,11 @@ class LmdbEngine:
     ) -> None:
         self._readers.run(self._overlay.prepare_read(table, key, convert), on_done)
 
-    def commit(self, batch: Batch, on_commit: OnCommit) -> None:
-        assert not self._is_closing, "commit after close"
-        self._queue.add(batch, on_commit)
-        self.steps.may_restart = False
-        if not self._is_group_under_way:
-            self._is_group_under_way = True
-            # Deferred, so that all batches of this event loop iteration form one group commit.
-            # Deferred a second time, until this iteration's messages are sent: a writer thread that
-            # wakes earlier only competes with the loop for the interpreter's lock.
-            self._loop.call_soon(self._loop.call_soon, self._start_group)
-
-    @property
-    def large_queued_bytes(self) -> int:
-        return self._queue.large_queued_bytes
-
-    @property
-    def queued_bytes(self) -> int:
-        return self._queue.queued_bytes
-
-    @property
-    def commit_delay_s(self) -> float:
-        return self._queue.delay_s
+    def _schedule_group(self) -> None:
+        # Deferred, so that all batches of this event loop iteration form one group commit. Deferred
+        # a second time, until this iteration's messages are sent: a writer thread that wakes
+        # earlier only competes with the loop for the interpreter's lock.
+        self._loop.call_soon(self._loop.call_soon, self._start_group)
 
     @property
     def read_delay_s(self) -> float:
@@ -238,17 +221,13 @@ class LmdbEngine:
     def spare_bytes(self) -> int:
         return self._lmdb.space.spare_bytes
 
-    @property
-    def commit_counts(self) -> CommitCounts:
-        return self._queue.counts
-
     def metrics(self) -> list[Metric]:
         """The metrics that apply only to a real disk."""
         return [
             CounterMetric(
                 "commits_slow",
                 f"group commits that took longer than {SLOW_COMMIT_S * 1000:.0f} ms",
-                lambda: self._queue.slow_group_count,
+                lambda: self.slow_group_count,
             ),
             CounterMetric(
                 "checkpoint_transactions",
@@ -269,7 +248,7 @@ class LmdbEngine:
         self._lmdb.close()
 
     def _start_group(self) -> None:
-        self._groups.put(self._queue.take_commit_group(_GROUP_BYTES_MAX))
+        self._groups.put(self._take_group(_GROUP_BYTES_MAX))
 
     def _end_group(self, group: list[QueuedCommit], stored: list[Batch], errors: Errors) -> None:
         self._overlay.make_visible(stored)
@@ -278,13 +257,13 @@ class LmdbEngine:
             self._removed_memtables = removed
             self._free_memtables(removed)
         # Start the next group first, so that the disk works while this group's callbacks run.
-        if self._queue:
+        if self._next_group:
             self._start_group()
         else:
             self._is_group_under_way = False
             if self._is_closing:
                 self._groups.put(None)
-        self._queue.finish_commit_group(group, errors)
+        self._finish_group(group, errors)
 
     def _free_memtables(self, memtables: list[Memtable]) -> None:
         """Free memtables piece by piece. All at once would block the event loop for over 10 ms."""
@@ -295,7 +274,7 @@ class LmdbEngine:
 
     def _tick(self, groups_before: int) -> None:
         """Check that the store still exists, and checkpoint the log if it is idle or due."""
-        groups = self._queue.counts.groups
+        groups = self.commit_counts.groups
         self._idle_timer = self._loop.call_later(self._idle_s, self._tick, groups)
         self._store.fail_if_deleted()
         if self._store.needs_no_idle_checkpoint:

@@ -196,7 +196,8 @@ async def waiting_on_a_slow_disk(world, node):
     await run_command(world, node, "LPOP k")
     tasks = [await waiting(world, node, key) for key in ("k", "other")]
     engine = world.machines[node].engine
-    engine.is_cold, engine.read_s = True, lambda: 0.01
+    engine.set_cold(True)
+    engine.read_s = lambda: 0.01
     engine.cache.evict_all()
     [queues] = [one for one in world.node(node)._parts if isinstance(one, WaitQueues)]
     return tasks, queues

@@ -53,7 +53,7 @@ def test_huge_values_outside_the_sample_are_found_on_full_cold_disks(monkeypatch
         blocking_reads = []
         for machine in world.machines.values():
             machine.disk.full = True
-            machine.engine.is_cold = True
+            machine.engine.set_cold(True)
             machine.engine.on_stall = blocking_reads.append
         sizes, _ = await fetch_sizes(client)
         assert list(sizes) == ["0", "videos", "small"]

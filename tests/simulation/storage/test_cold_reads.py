@@ -249,7 +249,8 @@ def test_large_collection_chunks_are_read_concurrently(command):
             await redis(world, "n1", ["ZADD" if command[0] == "ZPOPMIN" else "HSET", "k", *words])
         await asyncio.sleep(10)
         for name, machine in world.machines.items():
-            machine.engine.is_cold, machine.engine.read_s = True, lambda: page_s
+            machine.engine.set_cold(True)
+            machine.engine.read_s = lambda: page_s
             machine.engine.cache.evict_all()
             vars(world.node(name).stores.objects.chunks.cache).update(vars(ChunkCache()))
         began_s = world.loop.time()

@@ -117,7 +117,7 @@ def test_alias_does_not_affect_other_fields(expires_at_ms, indexes):
     for inspect in codec.decode_value, codec.has_expiry_or_datatype, codec.is_tombstone:
         assert inspect(aliased) == inspect(plain)
     one, other = (codec.encode_siblings(EMPTY.write(A, v, {}, 0)) for v in (plain, aliased))
-    for inspect in death_ms, codec.index_entries, codec.is_single_plain_value:
+    for inspect in death_ms, codec.index_entries, codec.plain_kind_of:
         assert inspect(one) == inspect(other)
 
 

@@ -156,7 +156,8 @@ async def test_corrupt_large_object_has_no_value_or_clock(opened):
 
 
 async def test_fetched_state_is_cached_for_one_loop_iteration(opened):
-    opened.engine.is_cold, on_loop = True, objects_read_on_loop(opened.engine)
+    opened.engine.set_cold(True)
+    on_loop = objects_read_on_loop(opened.engine)
     assert await opened.store.fetcher.fetch_for_write([KEY], math.inf)
     assert (opened.store.get(KEY), on_loop) == (LARGE, [])
     await asyncio.sleep(0)
@@ -177,7 +178,8 @@ async def test_state_replaced_during_fetch_is_discarded(opened):
 
 
 async def test_a_fetch_ends_at_its_deadline(opened):
-    opened.engine.is_cold, opened.engine.read_s = True, lambda: 3600
+    opened.engine.set_cold(True)
+    opened.engine.read_s = lambda: 3600
     assert not await opened.store.fetcher.fetch_for_write([KEY], asyncio.get_running_loop().time())
 
 

@@ -23,7 +23,8 @@ def on_cold_store(scenario):
         disk, stalls = SimulatedDisk(), []
         disk.store([PutRow(OBJECTS, key, b"v") for key in KEYS])
         engine = MemoryEngine(disk)
-        engine.is_cold, engine.read_s, engine.on_stall = True, lambda: READ_S, stalls.append
+        engine.set_cold(True)
+        engine.read_s, engine.on_stall = lambda: READ_S, stalls.append
         return await scenario(engine), round(loop.time() / READ_S), len(stalls)
 
     return simulate(main, limit_s=10)

@@ -54,8 +54,8 @@ from dynamo.core.encoding.codec.heads import alias_of
 from dynamo.core.encoding.codec.inspection import (
     UNDECIDED,
     index_entries,
-    is_single_plain_value,
     latest_stored_expiry_ms,
+    plain_kind_of,
     single_value_death_ms,
     single_value_header,
 )
@@ -147,7 +147,6 @@ __all__ = [
     "highest_counter",
     "index_entries",
     "is_context_of_miss",
-    "is_single_plain_value",
     "is_tombstone",
     "latest_stored_expiry_ms",
     "ledger_of",
@@ -155,6 +154,7 @@ __all__ = [
     "mark_as_counter",
     "mark_as_miss",
     "may_have_lock",
+    "plain_kind_of",
     "policy_of",
     "provenance_of",
     "siblings_bytes",

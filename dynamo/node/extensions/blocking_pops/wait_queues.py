@@ -26,7 +26,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, IncomingCall, Job, Part
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.blocking_pops import ChangeTickets, Ticket, WakeTickets
-from dynamo.storage.derived_tables import ObjectChange, OnQueued
+from dynamo.storage.derived_tables import DerivedTable, ObjectChange, OnQueued
 from dynamo.storage.engine import Operation
 from dynamo.storage.objects import ObjectStore
 
@@ -86,11 +86,8 @@ class _TicketLease:
     until_s: float = 0.0
 
 
-class WaitQueues(Part):
-    """Queues blocked clients by key, and wakes them when the local copy of the key changes.
-
-    The object store reports the changes through the `DerivedTable` interface.
-    """
+class WaitQueues(Part, DerivedTable):
+    """Queues blocked clients by key, and wakes them when the local copy of the key changes."""
 
     def __init__(
         self, ctx: NodeContext, time: ClusterTime, objects: ObjectStore, send: Send
@@ -129,15 +126,10 @@ class WaitQueues(Part):
 
         This is safe, because a pop builds on the queued state and then waits for its own commit.
         """
-        if self._queues:
-            for change in changes:
-                if change.key in self._queues:
-                    self._schedule_check(change.key)
+        for change in changes:
+            if change.key in self._queues:
+                self._schedule_check(change.key)
         return None
-
-    def proves_object_exists(self, key: bytes) -> bool:
-        """Always False: that a client waits for a key does not prove that the key is stored."""
-        return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
         """Check again for all keys whether a blocked client should be woken.
@@ -174,6 +166,7 @@ class WaitQueues(Part):
         lease.tickets[ticket.number] = ticket
         lease.size_bytes += ticket_memory_bytes(ticket.key)
         insort(self._queues[ticket.key].turns, _queued_ticket(node, ticket))
+        self.follows_plain_changes = True
         self._schedule_check(ticket.key)
 
     def _remove(self, node: NodeId, lease: _TicketLease, number: int) -> None:
@@ -186,6 +179,7 @@ class WaitQueues(Part):
             self._schedule_check(ticket.key)
         else:
             del self._queues[ticket.key]
+            self.follows_plain_changes = bool(self._queues)
 
     def _end_lease(self, node: NodeId) -> None:
         if (lease := self._leases.pop(node, None)) is not None:

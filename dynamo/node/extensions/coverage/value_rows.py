@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.datatypes.join import decoded_siblings_of
-from dynamo.core.encoding.codec import decode_siblings, is_single_plain_value
+from dynamo.core.encoding.codec import decode_siblings, plain_kind_of
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.queries.rows import KEYS, stored_term_prefixes, visible_term_prefixes
 from dynamo.core.quorums.quorum import Conflicts
@@ -108,7 +108,7 @@ class IndexRowsCache:
 
     def rows(self, key: bytes, state: bytes, field: bytes, conflicts: Conflicts) -> ObjectIndexRows:
         """The rows of a key's encoded state in the index of a field."""
-        if field == KEYS and is_single_plain_value(state):
+        if field == KEYS and plain_kind_of(state):
             return _LIVE_KEY_ROWS
         name = key, field, conflicts
         if (cached := self._entries.pop(name, None)) is not None:

@@ -193,7 +193,7 @@ class VictimSelector:
         return sorted({victim.key: victim for _, victim in ranked}.values(), key=is_of_another)
 
     def _has_copy(self, key: bytes) -> bool:
-        return self._stores.trees.proves_object_exists(key)
+        return self._stores.trees.index.has_entry(key)
 
     async def _listed(self, *, only_hints: bool) -> AsyncIterator[tuple[bytes, float, int]]:
         """Yield key, expiry time and size of each hint with a value, and each copy with a TTL."""

@@ -29,8 +29,8 @@ from dynamo.core.encoding.codec import (
     encode_value,
     encoded_context_of,
     index_entries,
-    is_single_plain_value,
     latest_stored_expiry_ms,
+    plain_kind_of,
     supersedes,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor
@@ -445,7 +445,7 @@ def test_malformed_values_are_not_tombstones(state: Siblings) -> None:
 
 @given(valued_states.map(encode_siblings) | damaged(single_states) | single_states)
 def test_plain_state_has_no_expiry_indexes_or_chunks(data: bytes) -> None:
-    if is_single_plain_value(data):
+    if plain_kind_of(data):
         assert (
             latest_stored_expiry_ms(data),
             index_entries(data),
@@ -459,14 +459,14 @@ def test_plain_state_has_no_expiry_indexes_or_chunks(data: bytes) -> None:
 
 @pytest.mark.parametrize("usual", [Value(body=b"x", content_type="text/plain"), STAMPED_VALUE])
 def test_value_with_special_attributes_is_not_plain(usual: Value) -> None:
-    assert is_single_plain_value(state_with(usual))
+    assert plain_kind_of(state_with(usual))
     for field in (
         {"deleted": True},
         {"expires_at_ms": 2**41},
         {"indexes": (("a_bin", "x"),)},
         {"content_type": CHUNKED, "datatype_state": b"\xc4\0"},
     ):
-        assert not is_single_plain_value(state_with(replace(usual, **field)))
+        assert not plain_kind_of(state_with(replace(usual, **field)))
 
 
 def test_state_without_values_never_expires() -> None:

@@ -66,7 +66,7 @@ def test_compressed_value_reads_like_plain_value(value):
     )
     for read in (codec.is_tombstone, codec.has_expiry_or_datatype, codec.split_header_and_body):
         assert read(small) == read(plain)
-    for read in (codec.latest_stored_expiry_ms, codec.index_entries, codec.is_single_plain_value):
+    for read in (codec.latest_stored_expiry_ms, codec.index_entries, codec.plain_kind_of):
         assert read(encode_siblings(state_of(small))) == read(encode_siblings(state_of(plain)))
 
 

@@ -57,7 +57,8 @@ def test_scrub_indexes_large_object_and_reads_it_off_event_loop(name) -> None:
         await kept.settled()
         await kept.scrubber.scrub_partition(RING.partition_of(name))
         await until(lambda: kept.store.large.clock(name) == clock_of(large), within_s=1)
-        kept.engine.is_cold, on_loop = True, objects_read_on_loop(kept.engine)
+        kept.engine.set_cold(True)
+        on_loop = objects_read_on_loop(kept.engine)
         await kept.scrubber.scrub_partition(RING.partition_of(name))
         assert (on_loop, kept.store.corrupted) == ([], 0)
         kept.disk.corrupt(Table.OBJECTS, kept.row(Table.OBJECTS, name), kept.rng)
@@ -326,7 +327,8 @@ def test_scrub_fails_instead_of_waiting_for_a_stalled_disk() -> None:
     async def scenario(kept: Kept) -> None:
         await kept.merge(KEYS[0], state(A, b"x"))
         await kept.settled()
-        kept.engine.is_cold, kept.engine.read_s = True, lambda: 2 * scrubber.FETCH_S_MAX
+        kept.engine.set_cold(True)
+        kept.engine.read_s = lambda: 2 * scrubber.FETCH_S_MAX
         kept.engine.cache.load(Table.TREES, [kept.row(Table.TREES, KEYS[0])])
         with pytest.raises(StorageError):
             await kept.scrubber.scrub_partition(RING.partition_of(KEYS[0]))
