@@ -88,8 +88,8 @@ class GroupCommitter(ABC):
         self.queued_bytes = 0
         self.large_queued_bytes = 0
         self.slow_group_count = 0
-        self._groups = 0
-        self._batches = 0
+        self._group_count = 0
+        self._batch_count = 0
         self._bytes_written = 0
         self._bytes_max = bytes_max
         self._is_closing = False
@@ -109,7 +109,7 @@ class GroupCommitter(ABC):
     @property
     def commit_counts(self) -> CommitCounts:
         """The numbers of flushes, batches and bytes committed since the engine was opened."""
-        return CommitCounts(self._groups, self._batches, self._bytes_written)
+        return CommitCounts(self._group_count, self._batch_count, self._bytes_written)
 
     @property
     def commit_delay_s(self) -> float:
@@ -171,7 +171,7 @@ class GroupCommitter(ABC):
     ) -> None:
         """Call the callback of each commit in a group, in order, with its error or None."""
         if None in errors:
-            self._groups += 1
+            self._group_count += 1
         if group:
             now_s = self._clock_s()
             self._last_commit_duration_s = now_s - self._commit_started_at_s
@@ -184,7 +184,7 @@ class GroupCommitter(ABC):
             if commit.is_large:
                 self.large_queued_bytes -= commit.size
             if error is None:
-                self._batches += 1
+                self._batch_count += 1
                 self._bytes_written += commit.size - _OPERATION_BYTES * len(commit.batch)
             try:
                 commit.on_commit(error)

@@ -61,7 +61,7 @@ from dynamo.core.expiry.expiry_times import (
     newest_value_sort_key,
     values_with_expiry,
 )
-from dynamo.core.ids import Actor, Dot
+from dynamo.core.ids import Dot
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
@@ -69,37 +69,13 @@ from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
 from dynamo.errors import CodecError
 
 
-def state_after_write(
-    state: Siblings,
-    actor: Actor,
-    minted_count: int,
-    value: bytes,
-    context: Context,
-    conflicts: Conflicts,
-) -> Siblings:
-    """The state after a write through a replica that holds `state`.
-
-    Args:
-        state: what the replica holds.
-        actor: mints the dot.
-        minted_count: see `Siblings.write`.
-        value: the encoded value to write.
-        context: what the client has seen; empty if nothing.
-        conflicts: with `SIBLINGS` the write replaces only what `context` covers.
-
-    Raises:
-        CodecError: a stored value is malformed.
-    """
-    value, context = apply_conflict_policy(state, value, context, conflicts)
-    return state.write(actor, value, context, minted_count)
-
-
 def apply_conflict_policy(
     held: Siblings, value: bytes, context: Context, conflicts: Conflicts
 ) -> tuple[bytes, Context]:
     """Apply a conflict policy to a write whose coordinator holds the siblings `held`.
 
-    Returns the value to store, and a context that covers the siblings which it replaces.
+    Returns the value to store, and a context that covers the siblings which it replaces. With
+    `SIBLINGS`, those are only the ones that the client's `context` covers.
 
     Raises:
         CodecError: a stored value is malformed.

@@ -192,7 +192,7 @@ class HintReader:
 
     def possible_hint_storage_keys(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """The storage keys of these keys' possible hints for all nodes, each mapped to its key."""
-        targets = self.counts_by_target() if self._totals else ()
+        targets = self._totals.by_target
         return {self._storage_key(target, key): key for target in targets for key in keys}
 
     def is_cached(self, target: NodeId, key: bytes) -> bool:

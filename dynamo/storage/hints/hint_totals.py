@@ -71,19 +71,16 @@ class HintTotals:
         self.size_bytes = 0
         self._on_change = on_change
         self._held_keys = held_keys
-        self._held: dict[NodeId, TargetTotals] = {}
+        self.by_target: dict[NodeId, TargetTotals] = {}
         self._backlogs: list[HintBacklog] = []
-
-    def __bool__(self) -> bool:
-        return bool(self._held)
 
     def counts_by_target(self) -> dict[NodeId, int]:
         """How many hints there are, by target."""
-        return {target: held.hints for target, held in self._held.items()}
+        return {target: held.hints for target, held in self.by_target.items()}
 
     def totals_for(self, target: NodeId) -> TargetTotals:
         """The hints for one node."""
-        return self._held.get(target, _NOTHING)
+        return self.by_target.get(target, _NOTHING)
 
     def record_change(self, change: HintChange) -> None:
         """Count a hint that was added, removed or merged with another write."""
@@ -103,14 +100,14 @@ class HintTotals:
                 backlog.record_removal(before)
 
     def _add(self, target: NodeId, hints: int, size_bytes: int) -> None:
-        held = self._held.get(target, _NOTHING)
+        held = self.by_target.get(target, _NOTHING)
         held = TargetTotals(held.hints + hints, held.size_bytes + size_bytes)
         self.size_bytes += size_bytes
-        self._held[target] = held
+        self.by_target[target] = held
         if not held.hints:
             # The size may not be 0 yet: an unreadable row counts as a hint of size 0 until repair.
             self.size_bytes -= held.size_bytes
-            del self._held[target]
+            del self.by_target[target]
             self._held_keys.clear(target)
 
     def track_backlog(self, until_sequence: int) -> HintBacklog:

@@ -191,13 +191,13 @@ class HintStore(HintReader):
         Raises:
             StorageError: the disk cannot be read.
         """
-        if not (self._is_busy or self._totals):
+        if not (self._is_busy or self._totals.by_target):
             return False
         # An unreadable hint does not count: it will never be delivered. A large one is not read
         # here, so it counts until an attempt to deliver it finds the damage.
         return self.quota.has_reservation(key) or any(
             (target, key) in self.large.rows or self.get(target, key)
-            for target in self._totals.counts_by_target()
+            for target in list(self._totals.by_target)
         )
 
     # -- what is asked for -----------------------------------------------------------------------

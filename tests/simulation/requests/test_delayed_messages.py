@@ -8,7 +8,6 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import World, WorldOptions
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, NodeId, encode_key
-from dynamo.core.objects.conflicts import state_after_write
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
@@ -18,6 +17,7 @@ from tests.planted.tombstone_bugs import takes_messages_however_old
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
+from tests.support.writes import state_after_write
 
 pytestmark = pytest.mark.simulation
 

@@ -74,15 +74,16 @@ def empty_log_file_bytes(salt: bytes) -> bytes:
 
 def encode_body(batches: Sequence[Batch]) -> bytes | SplicedBytes:
     """The body of a frame. Large values are not copied."""
-    if not any(map(_has_large_value, batches)):
-        return _encode(batches)
-    return encode_spliced(
-        [batch if _has_large_value(batch) else msgspec.Raw(_encode(batch)) for batch in batches]
-    )
+    for batch in batches:
+        for row in batch:
+            if len(row.value or b"") >= SPLICED_BYTES_MIN:
+                return encode_spliced(list(map(_encoded_unless_large, batches)))
+    return _encode(batches)
 
 
-def _has_large_value(batch: Batch) -> bool:
-    return any(len(row.value or b"") >= SPLICED_BYTES_MIN for row in batch)
+def _encoded_unless_large(batch: Batch) -> Batch | msgspec.Raw:
+    is_large = any(len(row.value or b"") >= SPLICED_BYTES_MIN for row in batch)
+    return batch if is_large else msgspec.Raw(_encode(batch))
 
 
 def encode_frame(

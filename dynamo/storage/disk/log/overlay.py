@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
-from dynamo.storage.engine import Batch, PutRow
+from dynamo.storage.engine import Batch
 from dynamo.storage.steps import RestartableReadRunner
 from dynamo.storage.tables import KeyRange, Table
 
@@ -227,17 +227,13 @@ class MemtableOverlay:
         return [memtable for memtable in before if memtable not in self._visible_memtables]
 
     def _count(self, batches: Sequence[Batch]) -> None:
-        counts = self._counts
-        counted = [
-            operation for batch in batches for operation in batch if operation.table in counts
-        ]
-        for table in {operation.table for operation in counted}:
-            exists = {
-                operation.key: type(operation) is PutRow
-                for operation in counted
-                if operation.table is table
-            }
-            counts[table] += sum(exists.values()) - self._count_held(table, set(exists))
+        exists: dict[Table, dict[bytes, bool]] = {}
+        for batch in batches:
+            for row in batch:
+                if row.table in self._counts:
+                    exists.setdefault(row.table, {})[row.key] = row.value is not None
+        for table, keys in exists.items():
+            self._counts[table] += sum(keys.values()) - self._count_held(table, set(keys))
 
     def _count_held(self, table: Table, keys: set[bytes]) -> int:
         held = 0

@@ -8,7 +8,7 @@ import pytest
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import context_of_expired_values, values_with_expiry
 from dynamo.core.ids import Actor
-from dynamo.core.objects import conflicts, touches, views
+from dynamo.core.objects import touches, views
 from dynamo.core.objects.dead_keys import death_ms, is_dead
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
@@ -16,6 +16,7 @@ from dynamo.core.versioning.siblings import EMPTY, join_contexts
 from dynamo.errors import NotReady
 from tests.planted import expiry_bugs
 from tests.search import sized
+from tests.support.writes import state_after_write
 
 POLICIES = [Conflicts.SIBLINGS, Conflicts.LATEST, Conflicts.LAST_WRITE_WINS]
 
@@ -41,7 +42,7 @@ class Replica:
         context = context or {}
         if self.policy is Conflicts.SIBLINGS:
             context = join_contexts(context, context_of_expired_values(self.state, lambda: now_ms))
-        self.state = conflicts.state_after_write(
+        self.state = state_after_write(
             self.state, self.actor, next(self.floors), encode_value(value), context, self.policy
         )
 

@@ -10,12 +10,12 @@ from dynamo.core.objects.conflicts import (
     Liveness,
     context_of_completed_deletes,
     liveness_of,
-    state_after_write,
     visible_values,
 )
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
+from tests.support.writes import state_after_write
 
 A = Actor(b"actor__a")
 B = Actor(b"actor__b")

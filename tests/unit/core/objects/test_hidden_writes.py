@@ -6,12 +6,12 @@ from itertools import permutations
 import pytest
 
 from dynamo.core.encoding.codec import encode_value
-from dynamo.core.objects.conflicts import state_after_write
 from dynamo.core.objects.hidden_writes import values_hidden_by_merge, values_hidden_by_write
 from dynamo.core.objects.touches import make_touch_marker, state_after_touch
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
+from tests.support.writes import state_after_write
 
 A, B, C = b"actor--a", b"actor--b", b"actor--c"
 NOW_MS = 1000
