@@ -7,6 +7,7 @@ cluster.
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import ClassVar
 
 from msgspec.structs import replace
@@ -23,9 +24,17 @@ Expectation = Callable[[Sequence[Trial]], Findings]
 """Measures something in all trials, and reports it as outcomes, measurements and tables."""
 
 
+@dataclass(frozen=True, slots=True)
+class _EachTrial:
+    conclude: Callable[[Trial], Iterable[Finding]]
+
+    def __call__(self, trials: Sequence[Trial]) -> Findings:
+        return collect_findings(collect_findings(self.conclude(t), t.name) for t in trials)
+
+
 def conclude_each_trial(conclude: Callable[[Trial], Iterable[Finding]]) -> Expectation:
     """Make an `Expectation` that calls `conclude` for each trial, and labels its measurements."""
-    return lambda trials: collect_findings(collect_findings(conclude(t), t.name) for t in trials)
+    return _EachTrial(conclude)
 
 
 def conclude_from_all_trials(
@@ -115,6 +124,11 @@ class Experiment(ABC):
     def conclude(self, recording: Recording) -> Findings:
         """Derive this experiment's own findings from a recording, by the functions in `expect`."""
         return collect_findings(expectation(recording.trials) for expectation in self.expect)
+
+    def conclude_safety(self, trial: Trial) -> list[RuleOutcome]:
+        """The safety outcomes that `expect` derives from one complete trial, without the others."""
+        own = (each([trial]) for each in self.expect if isinstance(each, _EachTrial))
+        return [outcome for outcome in collect_findings(own).rules if outcome.is_safety]
 
     def adjust_summary(self, summary: RunSummary, recording: Recording) -> RunSummary:
         """Adapt the standard results table and its notes to this experiment."""

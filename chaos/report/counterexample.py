@@ -164,7 +164,7 @@ class _Case:
         until_s = end_s if last and last.is_write else then.until_s
         from_s = next((request.invoked_s for request in (*self.named, write) if request), 0.0)
         work = {
-            name: counters.counter_increase(self.trial, names, from_s, until_s)
+            name: counters.sampled_increase(self.trial, names, from_s, until_s)
             for name, names in _WORK.items()
         }
         done = ", ".join(f"{name}: {count:.0f}" for name, count in work.items() if count)

@@ -9,7 +9,7 @@ from typing import Final
 
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_increase
+from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, sampled_increase
 
 RULE: Final = Rule("the run reached the situations it is meant to test", "trial")
 
@@ -22,7 +22,7 @@ UNMET: Final = "unmet-quorum"
 _MET: Final[Mapping[str, Callable[[Trial], bool]]] = {
     SIBLINGS: lambda trial: any(len(operation.shown or ()) > 1 for operation in trial.operations),
     HINT: lambda trial: trial.head.hints.get("stored", 0) > 0,
-    REPAIR: lambda trial: counter_increase(trial, (*KEYS_REPAIRED, *READ_REPAIRS)) > 0,
+    REPAIR: lambda trial: sampled_increase(trial, (*KEYS_REPAIRED, *READ_REPAIRS)) > 0,
     UNMET: lambda trial: any(operation.status in (503, 507) for operation in trial.operations),
 }
 

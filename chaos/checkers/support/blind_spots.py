@@ -45,6 +45,11 @@ def interpret_wait(
     return Unknown(busy) if busy else None
 
 
-def why_unknown(result: object) -> str:
-    """The reason of an `Unknown`, for `Rule.judge`; "" for any other result."""
-    return result.reason if isinstance(result, Unknown) else ""
+def why_unknown(*results: object) -> str:
+    """The reason of the first `Unknown`, for `Rule.judge`; "" if there is none."""
+    return next((result.reason for result in results if isinstance(result, Unknown)), "")
+
+
+def number_if_known(result: float | Unknown) -> float | None:
+    """A result for a `Measurement` or a rule's numbers, in which None means "not measured"."""
+    return None if isinstance(result, Unknown) else result

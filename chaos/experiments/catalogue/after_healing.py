@@ -15,6 +15,7 @@ from chaos.checkers.findings import (
     Proportion,
     RunSummary,
     SummaryTable,
+    Unknown,
     make_measurements,
     make_observation,
     sum_proportions,
@@ -132,7 +133,9 @@ def _check_guarantee(
     if stale:
         # A read is allowed to proceed without a holder that is late, as on an overloaded machine.
         late = counter_increase(trial, ("hint_waits_failed_total",), healed_s + FRESH_AFTER_S)
-        if late >= len(stale):
+        if isinstance(late, Unknown):
+            unknown = late.reason
+        elif late >= len(stale):
             unknown = f"replicas stopped waiting for a hint {late:g} times; use an idle machine"
     elif backlog is None:
         unknown = "the pending hints could not be counted on every node"

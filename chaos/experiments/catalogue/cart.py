@@ -32,11 +32,12 @@ RATE_HZ: Final = 40.0
 
 
 NO_ITEM_IS_LOST: Final = Rule(
-    "with siblings, no added item is lost", "added item", needs_cases=True
+    "with siblings, no added item is lost", "added item", is_safety=True, needs_cases=True
 )
 ONLY_CONFLICTS_RESTORE_ITEMS: Final = Rule(
     "a removed item reappears only through a concurrent cart",
     "removed item",
+    is_safety=True,
     needs_cases=True,
 )
 _OBSERVED: Final = (

@@ -8,6 +8,7 @@ from typing import Final
 from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.support.blind_spots import number_if_known
 from chaos.checkers.support.counters import counter_increase
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.experiment import Experiment, conclude_each_trial
@@ -41,7 +42,9 @@ def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
     yield from tombstones.check_deletes(trial)
     yield Measurement("from_the_healing_until_the_last_tombstone_was_gone_s", after_s)
     yield Measurement(
-        "tombstones_collected", counter_increase(trial, COLLECTED), predicted=expected
+        "tombstones_collected",
+        number_if_known(counter_increase(trial, COLLECTED)),
+        predicted=expected,
     )
     yield Measurement("tombstones_kept_while_a_primary_was_dead", trial.head.figures.get(BURIED))
     time_s = tombstones.measure_collection_s(trial)

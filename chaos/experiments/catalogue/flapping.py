@@ -4,11 +4,18 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, make_measurements, make_observation
+from chaos.checkers.findings import (
+    Finding,
+    Measurement,
+    Unknown,
+    make_measurements,
+    make_observation,
+)
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, requests_in, whole_fault_window
+from chaos.checkers.support.blind_spots import why_unknown
 from chaos.checkers.support.counters import HINTS_STORED, counter_increase
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
@@ -60,6 +67,11 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
         counter_increase(trial, names, *window)
         for names in (("peer_dials_total",), OPINIONS, HINTS_STORED)
     )
+    if isinstance(dials, Unknown) or isinstance(changes, Unknown) or isinstance(hints, Unknown):
+        reason = why_unknown(dials, changes, hints)
+        yield FLAPPING_CAUSES_NO_STORM.judge(trial, unknown=reason)
+        yield make_observation("{effect_of_the_cuts}", effect_of_the_cuts=Unknown(reason))
+        return
     counts = {"dials": dials, "changes": changes, "hints": hints}
     limits = {
         "dials_max": DIALS_HZ_MAX * links * lasted_s,

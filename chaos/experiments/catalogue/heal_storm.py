@@ -3,7 +3,13 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, make_measurements, make_observation
+from chaos.checkers.findings import (
+    Finding,
+    Measurement,
+    Unknown,
+    make_measurements,
+    make_observation,
+)
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
@@ -115,13 +121,9 @@ def check_hints_drain(trial: Trial) -> Iterator[Finding]:
         trial, int(held or 0), numbers, holds=after_s is not None, unknown=unknown
     )
     seconds = [Window(healed_s + n, healed_s + n + 1) for n in range(int(end_s - healed_s))]
-    most = max(
-        (
-            counter_increase(trial, (*HINTS_DELIVERED, *KEYS_REPAIRED), *second)
-            for second in seconds
-        ),
-        default=0.0,
-    )
+    counts = [counter_increase(trial, (*HINTS_DELIVERED, *KEYS_REPAIRED), *s) for s in seconds]
+    known = [count for count in counts if not isinstance(count, Unknown)]
+    most = max(known, default=0.0) if known == counts else None
     yield from make_measurements(
         hints_held_at_the_healing=held, until_they_were_delivered_s=after_s
     )

@@ -12,6 +12,7 @@ from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import RecordedFault, Trial
 from chaos.checkers.rules.convergence import measure_convergence_s
 from chaos.checkers.support import counters
+from chaos.checkers.support.blind_spots import number_if_known, why_unknown
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import Place, placements_by_key
 from chaos.clusters.local.waiting import wait_until
@@ -68,8 +69,9 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     yield REPAIRED_ONLY_BY_HINTS.judge(
         trial,
         len(trial.samples),
-        helped,
-        unknown="other repair mechanisms contributed" if any(helped.values()) else "",
+        {name: number_if_known(count) for name, count in helped.items()},
+        unknown=why_unknown(*helped.values())
+        or ("other repair mechanisms contributed" if any(helped.values()) else ""),
     )
     uncounted = "the remaining hints were not counted" if left is None else ""
     yield HOLDERS_DELIVER_INDEPENDENTLY.judge(

@@ -4,13 +4,14 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Observation
+from chaos.checkers.findings import Finding, Measurement, Observation, Unknown
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.rules.convergence import measure_convergence_s
 from chaos.checkers.support import counters
+from chaos.checkers.support.blind_spots import why_unknown
 from chaos.checkers.support.objects import final_state_of, placements_by_key, states_by_key
 from chaos.checkers.support.spans import certain_fault_span
 from chaos.clusters.local.waiting import wait_until
@@ -71,9 +72,15 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     is_wiped = any(fault.kind == "wipe" for fault in trial.head.faults)
     differing = len(held if is_wiped else held & missed)
     moved = counters.counter_increase(trial, counters.KEYS_REPAIRED, back_s)
-    sent_kb = _sent_bytes(trial, kill.began.from_s, back_s) / 1000
+    sent_bytes = _sent_bytes(trial, kill.began.from_s, back_s)
     most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
     helped = counters.counter_increase(trial, (*counters.READ_REPAIRS, *counters.HINTS_DELIVERED))
+    if isinstance(moved, Unknown) or isinstance(sent_bytes, Unknown) or isinstance(helped, Unknown):
+        reason = why_unknown(moved, sent_bytes, helped)
+        yield REPAIR_COPIES_ARE_BOUNDED.judge(trial, unknown=reason)
+        yield Observation("{repair_traffic}", {"repair_traffic": Unknown(reason)})
+        return
+    sent_kb = sent_bytes / 1000
     unknown = "other repair mechanisms contributed" if helped else ""
     yield REPAIRED_ONLY_BY_ANTI_ENTROPY.judge(
         trial, len(trial.samples), {"by_hints_or_reads": helped}, unknown=unknown
@@ -98,12 +105,16 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     yield Observation(f"The hash trees {took}.", {"time_to_converge_s": time_s})
 
 
-def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:
+def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float | Unknown:
     """The bytes that the nodes exchanged since the restart, in excess of their idle traffic."""
     calm_s = trial.head.event_time_s("warm") or 0.0
-    idle_hz = counters.counter_increase(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
+    idle = counters.counter_increase(trial, _SENT, calm_s, broken_s)
+    sent = counters.counter_increase(trial, _SENT, back_s)
+    if isinstance(idle, Unknown) or isinstance(sent, Unknown):
+        return Unknown(why_unknown(idle, sent))
+    idle_hz = idle / (broken_s - calm_s)
     sampled_s = trial.samples[-1].at_s - back_s  # the last sample is after convergence
-    return max(0.0, counters.counter_increase(trial, _SENT, back_s) - idle_hz * sampled_s)
+    return max(0.0, sent - idle_hz * sampled_s)
 
 
 def _doubt(trial: Trial, differing: int, moved: float) -> str:

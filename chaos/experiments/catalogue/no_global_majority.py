@@ -56,7 +56,9 @@ def check_steady_detection(trial: Trial) -> Iterator[Finding]:
     changes = partitions.status_changes_per_minute(trial)
     numbers = {"changes_per_node_and_minute": changes, "limit": CHANGES_A_MINUTE_MAX}
     holds = (changes or 0.0) <= CHANGES_A_MINUTE_MAX
-    unknown = "the nodes were not observed to detect the partition" if changes is None else ""
+    unknown = (
+        "too few samples show that the nodes had detected the partition" if changes is None else ""
+    )
     yield PEER_STATUS_IS_STABLE.judge(
         trial, len(trial.head.nodes), numbers, holds=holds, unknown=unknown
     )

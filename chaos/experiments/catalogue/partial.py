@@ -14,7 +14,7 @@ from chaos.checkers.recordings.windows import (
     requests_in,
     steady_fault_window,
 )
-from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
+from chaos.checkers.support.blind_spots import interpret_wait, number_if_known, why_unknown
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_increase
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import placements_by_key
@@ -74,7 +74,10 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
         trial, count, numbers, holds=time_s is not None, unknown=why_unknown(time_s)
     )
     yield from (Measurement("equal_after_the_last_request_s", s, group=m) for m, s in equal.items())
-    yield from make_measurements(hints_delivered_meanwhile=hinted, keys_repaired_meanwhile=mended)
+    yield from make_measurements(
+        hints_delivered_meanwhile=number_if_known(hinted),
+        keys_repaired_meanwhile=number_if_known(mended),
+    )
     when = (
         "converged {time_to_converge_s} after the last request"
         if time_s is not None
@@ -85,6 +88,8 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
         " {hints_delivered_meanwhile:hint}, and anti-entropy had repaired"
         " {keys_repaired_meanwhile:key}.",
         time_to_converge_s=time_s,
+        hints_delivered_meanwhile=hinted,
+        keys_repaired_meanwhile=mended,
     )
 
 

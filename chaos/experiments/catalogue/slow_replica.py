@@ -4,13 +4,14 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Table, make_observation
+from chaos.checkers.findings import Finding, Measurement, Table, Unknown, make_observation
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.predictions.delays import median_delay_ms
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
+from chaos.checkers.support.blind_spots import number_if_known, why_unknown
 from chaos.checkers.support.counters import HINTS_STORED, counter_increase
 from chaos.checkers.support.objects import placements_by_key
 from chaos.checkers.support.spans import certain_fault_span
@@ -111,16 +112,19 @@ def measure_added_latency(trial: Trial) -> Iterator[Finding]:
     window = found.window
     others = len(trial.head.nodes) - 1
     replies = counter_increase(trial, ("requests_from_peers_total",), *window, nodes=[found.slow])
-    rate_hz = replies / (window.until_s - window.from_s) / others
-    predicted_ms = median_delay_ms(LATENCY_MS, JITTER_MS, rate_hz)
+    predicted_ms = None  # if the count is not known, `_alive` makes the trial inconclusive
+    if not isinstance(replies, Unknown):
+        rate_hz = replies / (window.until_s - window.from_s) / others
+        predicted_ms = median_delay_ms(LATENCY_MS, JITTER_MS, rate_hz)
     added = {(mode, act): found.added_ms(mode, act) for mode in trial.head.modes for act in ACTIONS}
-    yield from (_waits(found), _goes_on(found), _alive(trial, window), _table(found))
+    yield from (_waits(found), _goes_on(found), _alive(trial, window, replies), _table(found))
     for (mode, action), ms in added.items():
         name = f"a_slow_primary_adds_to_the_median_{action}_ms"
         predicted, tolerance = (predicted_ms, TOLERANCE_MS) if mode.r == mode.n else (None, None)
         yield Measurement(name, ms, predicted, tolerance, group=mode.name)
     yield Measurement(
-        "hints_stored_while_it_was_slow", counter_increase(trial, HINTS_STORED, *window)
+        "hints_stored_while_it_was_slow",
+        number_if_known(counter_increase(trial, HINTS_STORED, *window)),
     )
     yield make_observation(
         "With {node} among the primaries, median write latency changed by {write_ms:with}, and"
@@ -194,13 +198,20 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
     )
 
 
-def _alive(trial: Trial, window: Window) -> RuleOutcome:
+def _alive(trial: Trial, window: Window, replies: float | Unknown) -> RuleOutcome:
     samples, breaches = find_suspected_nodes(trial, window)
     stored = counter_increase(trial, HINTS_STORED, *window)
     writes = sum(op.is_write for op in window.select(trial))
-    numbers = {"hints_stored": stored, "writes": writes}
-    holds = stored <= HINTED_SHARE_MAX * writes
-    return SLOW_NODE_IS_NOT_SUSPECTED.judge(trial, samples, numbers, breaches=breaches, holds=holds)
+    numbers = {"hints_stored": number_if_known(stored), "writes": writes}
+    holds = isinstance(stored, Unknown) or stored <= HINTED_SHARE_MAX * writes
+    return SLOW_NODE_IS_NOT_SUSPECTED.judge(
+        trial,
+        samples,
+        numbers,
+        breaches=breaches,
+        holds=holds,
+        unknown=why_unknown(stored, replies),
+    )
 
 
 class SlowReplica(Experiment):

@@ -17,6 +17,7 @@ from chaos.checkers.rules.staleness import (
     staleness_by_mode,
     summarize_staleness,
 )
+from chaos.checkers.support.blind_spots import number_if_known
 from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_increase
 from chaos.checkers.support.objects import group_by_key
 from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw_rounds
@@ -126,9 +127,13 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
     yield Table("Injected faults", "Times are measured from the start of the round.", faults)
     yield Table(
         "Recovery activity",
-        "Counters reported by the nodes. If all are zero, the round exercised little of the store.",
+        "Counters reported by the nodes. If all are zero, the round exercised little of the store."
+        " A cell is empty if a node did not respond.",
         [
-            {"": name, **{t.head.title: counter_increase(t, counters) for t in trials}}
+            {
+                "": name,
+                **{t.head.title: number_if_known(counter_increase(t, counters)) for t in trials},
+            }
             for name, counters in _FOUND.items()
         ],
     )

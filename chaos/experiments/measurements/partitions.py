@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Observation, Proportion, Table
+from chaos.checkers.findings import Finding, Measurement, Observation, Proportion, Table, Unknown
 from chaos.checkers.predictions.availability import (
     count_requests_by_target,
     predicted_answered_percent,
@@ -119,7 +119,7 @@ def _check_reads(trial: Trial, window: Window | None) -> Sequence[ReadStaleness]
 def status_changes_per_minute(trial: Trial) -> float | None:
     """How often a node marked another up or down during a steady split, per minute.
 
-    None if there are too few samples. The first is skipped: it may predate the detection.
+    None if samples are missing. The first is skipped: it may predate the detection.
     """
     window = detected_fault_window(trial)
     looks_s = [s.at_s for s in trial.samples if window and window.from_s <= s.at_s < window.until_s]
@@ -127,6 +127,8 @@ def status_changes_per_minute(trial: Trial) -> float | None:
         return None
     _, from_s, *_, until_s = looks_s
     changed = counter_increase(trial, OPINIONS, from_s, until_s)
+    if isinstance(changed, Unknown):
+        return None
     return 60 * changed / (until_s - from_s) / len(trial.head.nodes)
 
 

@@ -27,7 +27,7 @@ TORN: Final = "torn"
 
 
 DELETED_VALUES_STAY_DELETED: Final = Rule(
-    "a deleted value is never read again", "read", needs_cases=True
+    "a deleted value is never read again", "read", is_safety=True, needs_cases=True
 )
 READS_MATCH_PRIMARIES: Final = Rule(
     "after the deletes, every node returns the values that the primaries hold",

@@ -186,8 +186,11 @@ def _check_rebuilds(results: Results) -> list[Check]:
         )
         for name in rounds
     }
-    slow_hz, fast_hz = (_copy_rate_hz(rounds[name]) or 0 for name in (THROTTLED, UNTHROTTLED))
-    idle_hz = _copy_rate_hz(rounds[NO_REPAIR]) or 0
+    rates_hz = {name: _copy_rate_hz(rounds[name]) for name in (THROTTLED, UNTHROTTLED, NO_REPAIR)}
+    slow_hz, fast_hz, idle_hz = rates_hz.values()
+    if slow_hz is None or fast_hz is None or idle_hz is None:
+        missing = " or ".join(f'"{name}"' for name, rate_hz in rates_hz.items() if rate_hz is None)
+        return [Check(False, f"The repair rate is not known: no load was measured for {missing}.")]
     total = len(rounds[NO_REPAIR])
     return [
         Check(
@@ -216,7 +219,7 @@ def conclude(results: Results) -> SectionReport:
         name: [pool_samples([time_slice.sample for time_slice in slices]) for slices in rounds]
         for name, rounds in results.slices.items()
     }
-    ran, throttled = _check_rebuilds(results)
+    rebuilds = _check_rebuilds(results)
     p99 = {name: estimate_latency(rounds, "p99") for name, rounds in samples.items()}
     comparisons = [
         compare_ratio(
@@ -224,13 +227,13 @@ def conclude(results: Results) -> SectionReport:
             "The p99 was {} during unthrottled repair, and {} without repair",
             p99[UNTHROTTLED],
             p99[NO_REPAIR],
-        ).require(ran),
+        ).require(rebuilds[0]),
         compare_ratio(
             "An admission controller that watches foreground latency limits this interference.",
             "The p99 was {} during unthrottled repair, and {} during throttled repair",
             p99[UNTHROTTLED],
             p99[THROTTLED],
-        ).require(ran, throttled),
+        ).require(*rebuilds),
     ]
     latency = Panel(
         title="Foreground latency (ms)",
@@ -257,8 +260,7 @@ def conclude(results: Results) -> SectionReport:
         " rate and latency than the first seconds that are measured here.",
         comparisons=comparisons,
         checks=[
-            ran,
-            throttled,
+            *rebuilds,
             check_load([sample for rounds in samples.values() for sample in rounds]),
         ],
         panels=[[latency, speed]],

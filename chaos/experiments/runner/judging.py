@@ -41,18 +41,7 @@ TRIAL_HAD_FAULTS_AND_WRITES: Final = Rule(
 
 def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
     """Check a recorded run against all rules, and return its verdict and findings."""
-    short = next((trial for trial in recording.trials if _why_aborted(trial)), None)
-    if short is not None:
-        template = "Trial {trial} was aborted: {reason}."
-        findings = collect_findings(
-            [make_observation(template, trial=short.name, reason=_why_aborted(short))]
-        )
-    elif recording.trials and all(_is_as_meant(trial, experiment) for trial in recording.trials):
-        findings = experiment.conclude(recording)
-    else:
-        findings = collect_findings(
-            [make_observation("A planned fault did not occur, so the run is inconclusive.")]
-        )
+    findings = _conclude(experiment, recording)
     # The headline names the first reason for an inconclusive run, so the root causes come first.
     outcomes = (
         *map(check_ran_to_end, recording.trials),
@@ -100,6 +89,26 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
         simulated=run.simulated,
         trials=tuple(trial.name for trial in recording.trials),
     )
+
+
+def _conclude(experiment: Experiment, recording: Recording) -> Findings:
+    """The experiment's findings. If a trial is incomplete, only the others' safety is judged."""
+    trials = recording.trials
+    short = next(filter(_why_aborted, trials), None)
+    if short is not None:
+        template = "Trial {trial} was aborted: {reason}."
+        why = make_observation(template, trial=short.name, reason=_why_aborted(short))
+    elif trials and all(_is_as_meant(trial, experiment) for trial in trials):
+        return experiment.conclude(recording)
+    else:
+        why = make_observation("A planned fault did not occur, so the run is inconclusive.")
+    safety = (outcome for trial in trials for outcome in _conclude_safety(experiment, trial))
+    return collect_findings([why, *safety])
+
+
+def _conclude_safety(experiment: Experiment, trial: Trial) -> list[RuleOutcome]:
+    is_complete = not _why_aborted(trial) and _is_as_meant(trial, experiment)
+    return experiment.conclude_safety(trial) if is_complete else []
 
 
 def _excuse(outcome: RuleOutcome, busy: str) -> RuleOutcome:
@@ -168,7 +177,7 @@ def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
     if not trial.head.cut_short and not trial.head.faults:
         reason = trial.head.lab_error or reason
     if reason:
-        rules = experiment.rules(trial)
+        rules = (*experiment.rules(trial), *_conclude_safety(experiment, trial))
         if any(outcome.is_safety and outcome.verdict is Verdict.FAIL for outcome in rules):
             return ""
     return reason

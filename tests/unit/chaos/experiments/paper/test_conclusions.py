@@ -163,3 +163,11 @@ def test_repair_must_run_and_be_throttled(throttled, expected):
         for name, (latency_ms, keys, units) in variants.items()
     }
     assert conclusions_of(repair.conclude(repair.Results(500, 10_000, slices))) == expected
+
+
+def test_repair_rate_that_was_not_measured_is_not_reported_as_zero():
+    measured = [[repair.Slice(sample, 1.0, 1000, 0)] for sample in make_rounds(1)]
+    slices = {"no repair": measured, "throttled": measured, "unthrottled": [[] for _ in measured]}
+    checks = repair.conclude(repair.Results(500, 10_000, slices)).checks
+    assert not checks[0].passed
+    assert not any("and 0 when not" in check.evidence for check in checks)

@@ -16,7 +16,9 @@ from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.recording import LATE, OVERFULL, Outcome, Recording, Trial
 from chaos.checkers.rules import health, lost_writes
 from chaos.checkers.support.arrivals import LATE_S_MAX
-from chaos.experiments.experiment import Experiment
+from chaos.experiments.catalogue import cart
+from chaos.experiments.experiment import Experiment, conclude_each_trial
+from chaos.experiments.measurements import tombstones
 from chaos.experiments.runner.judging import (
     MEASUREMENTS_MATCH_PREDICTIONS,
     PLANNED_LOAD_WAS_SENT,
@@ -270,6 +272,35 @@ def test_missed_prediction_on_a_busy_machine_is_inconclusive_and_has_a_remedy() 
 
 def test_busy_machine_does_not_excuse_a_lost_write() -> None:
     assert judged(losing(**BUSY)).verdict is FAIL
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        cart.NO_ITEM_IS_LOST,
+        cart.ONLY_CONFLICTS_RESTORE_ITEMS,
+        tombstones.DELETED_VALUES_STAY_DELETED,
+    ],
+    ids=lambda rule: rule.name,
+)
+def test_busy_machine_does_not_excuse_lost_or_resurrected_data(rule: Rule) -> None:
+    trial = healthy(**BUSY)
+    assert judged(trial, rules=[rule.judge(trial, 1, holds=False)]).verdict is FAIL
+
+
+def test_slow_restart_on_a_busy_machine_is_inconclusive() -> None:
+    trial = not_back(0.0)
+    trial = msgspec.structs.replace(trial, head=msgspec.structs.replace(trial.head, **BUSY))
+    assert judged(trial).verdict is INVALID
+
+
+def test_safety_violation_among_the_conclusions_is_never_discarded() -> None:
+    experiment = Concluding(Findings())
+    experiment.expect = (conclude_each_trial(lambda t: [own(FAIL, trial=t.name, is_safety=True)]),)
+    assert not reason_to_repeat_trial(experiment, healthy(figures={LATE: LATE_S_MAX + 1}))
+    aborted = named(healthy(lab_error="failed to preload key k1"), "second")
+    assert judge_run(experiment, recording(healthy(), aborted)).verdict is FAIL
+    assert judge_run(experiment, recording(aborted)).verdict is INVALID
 
 
 def test_headline_of_an_aborted_trial_names_the_failed_step() -> None:
