@@ -300,11 +300,15 @@ class OutgoingConnection(PeerConnection):
                     # The deadline has passed, as after a pause of this process. Report a timeout:
                     # the reply may hold a value that has since been deleted, and its tombstone
                     # collected.
-                    self._deliver(on_reply, self._timeout_error())
+                    self._caller_owner.replies_late += 1
+                    self._deliver(on_reply, PeerLost(f"{self.node} did not reply in time"))
                 elif reply is not None and type(reply) in expected:
                     self._deliver(on_reply, reply)
+                elif type(reply) is Failed:
+                    self._deliver(on_reply, to_error(reply))
                 else:
-                    self._deliver(on_reply, self._error_in(reply))
+                    text = f"{self.node} sent a reply that does not match the request"
+                    self._deliver(on_reply, PeerLost(text))
             elif 0 < call_id <= self._written_id:
                 self._caller_owner.replies_late += 1
             elif type(reply) is GoAway:
@@ -314,11 +318,6 @@ class OutgoingConnection(PeerConnection):
         self._caller_owner.on_answer(self.node, now_s)
         if self._is_peer_stopping and not self._calls:
             self.abort()
-
-    def _error_in(self, reply: Reply | None) -> DynamoError:
-        if type(reply) is Failed:
-            return to_error(reply)
-        return PeerLost(f"{self.node} sent a reply that does not match the request")
 
     def _give_up_after(self, last_id: int) -> None:
         self._is_peer_stopping = True
@@ -354,10 +353,6 @@ class OutgoingConnection(PeerConnection):
             self._caller_owner.on_failure(self.node)
         for on_reply in given_up:
             self._deliver(on_reply, PeerLost(f"{self.node} did not reply in time"))
-
-    def _timeout_error(self) -> PeerLost:
-        self._caller_owner.replies_late += 1
-        return PeerLost(f"{self.node} did not reply in time")
 
     def handle_end(self) -> None:
         if self._sweep_timer is not None:

@@ -43,6 +43,10 @@ class Peers(OutgoingConnections):
 
     Counters: `requests_out`, `replies_late`, `bytes_in`, `bytes_out`, `protocol_errors`,
     `connection_count`, `dials`, `dials_failed`.
+
+    Attributes:
+        on_connected: called after a successful handshake.
+        on_lost: called when such a connection has ended, before its open calls fail.
     """
 
     def __init__(
@@ -53,8 +57,6 @@ class Peers(OutgoingConnections):
         *,
         resolve: Callable[[NodeId], Address | None],
         rng: random.Random,
-        on_connected: Callable[[NodeId], None] | None = None,
-        on_lost: Callable[[NodeId], None] | None = None,
         limits: PeersLimits = DEFAULT_LIMITS,
     ) -> None:
         """Start without connections; `keep_connected_to` names the peers to dial.
@@ -65,8 +67,6 @@ class Peers(OutgoingConnections):
             instances: detects two processes with one node id.
             resolve: returns the address of a peer, or None if unknown; called before each dial.
             rng: randomizes the pauses between dials.
-            on_connected: called after a successful handshake.
-            on_lost: called when such a connection has ended, before its open calls fail.
             limits: limits of the connections.
         """
         super().__init__(identity, instances, limits)
@@ -75,11 +75,11 @@ class Peers(OutgoingConnections):
         self.redials = asyncio.Semaphore(REDIALS_AT_ONCE)
         self.urgent: Set[NodeId] = frozenset()  # peers whose dials never queue for `redials`
         self.silent_redial_s_max = REDIAL_S_MAX  # the longest pause between dials that do queue
+        self.on_connected: Callable[[NodeId], None] = lambda _node: None
+        self.on_lost: Callable[[NodeId], None] = lambda _node: None
         self._wire = wire
         self._resolve = resolve
         self._rng = rng
-        self._on_connected = on_connected
-        self._on_lost = on_lost
         self._diverted_peers: Container[NodeId] = ()
         self._send_diverted: _Send = self.send_whole
         self._wanted_peers: set[NodeId] = set()
@@ -137,9 +137,14 @@ class Peers(OutgoingConnections):
             asyncio.get_running_loop().call_soon(on_reply, node, self._why_not_connected(node))
 
     async def call(
-        self, node: NodeId, request: Request[R], timeout_s: float, lane: Lane = Lane.CLIENT
+        self,
+        node: NodeId,
+        request: Request[R],
+        timeout_s: float,
+        lane: Lane = Lane.CLIENT,
+        send: _Send | None = None,
     ) -> R:
-        """Call a peer and wait for the reply. Waits for a dial in progress first.
+        """Call a peer, through `send` if given, and wait for the reply and any dial in progress.
 
         Raises:
             PeerError: no reply, see `send`; definite if nothing was sent.
@@ -153,7 +158,7 @@ class Peers(OutgoingConnections):
             await self.wait_for_dial(node, timeout_s)
             timeout_s = deadline_s - loop.time()
         answer: asyncio.Future[R] = loop.create_future()
-        self.send(node, request, timeout_s, partial(_resolve_future, answer), lane)
+        (send or self.send)(node, request, timeout_s, partial(_resolve_future, answer), lane)
         try:
             return await answer
         finally:
@@ -335,17 +340,15 @@ class Peers(OutgoingConnections):
         """Use `caller` for all calls to its node from now on."""
         self._callers[caller.node] = caller
         caller.is_announced = True
-        self._call_hook(self._on_connected, caller.node)
+        self._call_hook(self.on_connected, caller.node)
 
     def on_connection_lost(self, caller: OutgoingConnection) -> None:
         if self._callers.get(caller.node) is caller:
             del self._callers[caller.node]
         if caller.is_announced:
-            self._call_hook(self._on_lost, caller.node)
+            self._call_hook(self.on_lost, caller.node)
 
-    def _call_hook(self, hook: Callable[[NodeId], None] | None, node: NodeId) -> None:
-        if hook is None:
-            return
+    def _call_hook(self, hook: Callable[[NodeId], None], node: NodeId) -> None:
         try:
             hook(node)
         except Exception:

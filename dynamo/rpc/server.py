@@ -284,11 +284,9 @@ class _PeerConnection(PeerConnection):
         if backlog:
             self._update_reading()
 
-    def _is_full(self) -> bool:
-        return len(self._in_flight) >= self._in_flight_max or self._is_reply_buffer_full()
-
-    def _is_reply_buffer_full(self) -> bool:
-        if self._is_writing_paused:
+    def _is_full(self, in_flight_max: int) -> bool:
+        """Whether this many requests are open, or there is no room for another reply."""
+        if len(self._in_flight) >= in_flight_max or self._is_writing_paused:
             return True
         # Unless the writer is blocked, one reply may be written, since nothing would end a pause.
         return self._unsent_bytes >= self._unsent_bytes_max and bool(self._outbox)
@@ -355,19 +353,15 @@ class _PeerConnection(PeerConnection):
         if self._ended or self._transport is None:
             return
         if not self._is_reading_paused:
-            if self._backlog or self._is_full():
+            if self._backlog or self._is_full(self._in_flight_max):
                 self._is_reading_paused = True
                 self._transport.pause_reading()
-        elif not self._is_resuming and not self._is_reply_buffer_full() and self._is_half_free():
+        # Resume only at half the limit, so that reading does not pause again with every request.
+        elif not self._is_resuming and not self._is_full(self._in_flight_max // 2 + 1):
             # Resume in the next event loop iteration. This may run inside a handler that
             # `handle_frames` has called, and that method must not be re-entered.
             self._is_resuming = True
             self._loop.call_soon(self._resume)
-
-    def _is_half_free(self) -> bool:
-        # Resume only at half the limit, so that reading does not pause and resume with every
-        # request.
-        return len(self._in_flight) <= self._in_flight_max // 2
 
     def _resume(self) -> None:
         self._is_resuming = False
@@ -375,7 +369,7 @@ class _PeerConnection(PeerConnection):
             self.handle_frames([], self._loop.time())
         except ProtocolError as error:
             self.on_protocol_error(error)
-        if self._is_reading_paused and not self._backlog and not self._is_full():
+        if self._is_reading_paused and not self._backlog and not self._is_full(self._in_flight_max):
             self._is_reading_paused = False
             if not self._ended and self._transport is not None:
                 self._transport.resume_reading()

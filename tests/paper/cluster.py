@@ -200,9 +200,9 @@ class Cluster:
 
         return patch.object(RequestDispatcher, "__init__", initialize_and_intercept)
 
-    def _send(self, send, sender, receiver, message, timeout_s, on_reply, *lane):
+    def _send(self, send, sender, receiver, message, timeout_s, on_reply, *lane, **options):
         if not isinstance(message, READS + WRITES + FORWARDS + RELAYS):
-            send(receiver, message, timeout_s, on_reply, *lane)
+            send(receiver, message, timeout_s, on_reply, *lane, **options)
             return
         source = self._letters[sender]
         target = self._letters[receiver]
@@ -218,7 +218,7 @@ class Cluster:
         if error_type := self._rejections.get((target, type(message))):
             self.world.loop.call_later(0.001, record_reply, receiver, error_type("injected"))
         else:
-            send(receiver, message, timeout_s, record_reply, *lane)
+            send(receiver, message, timeout_s, record_reply, *lane, **options)
 
     def _describe(self, message):
         """The transcript's words for a message, and for its successful reply."""

@@ -90,7 +90,10 @@ class RequestDispatcher:
         lane: Lane = Lane.CLIENT,
         supplies_chunks: bool = True,
     ) -> None:
-        """Send a request to a node. For a local read, `on_reply` may run before this returns."""
+        """Send a request to a node. For a local read, `on_reply` may run before this returns.
+
+        Without `supplies_chunks`, a write fails at a replica that lacks its chunks.
+        """
         rollback_check = self._rollback_check
         is_mine = node == self._me
         if not rollback_check.has_passed and rollback_check.must_refuse_until_confirmed(
@@ -99,12 +102,11 @@ class RequestDispatcher:
             self._loop.call_soon(on_reply, node, rollback_check.refusal_error())
             return
         lost_flushes = self._lost_flushes
-        if not lost_flushes.has_passed:
-            # Its own copy must not count for a read, and its peers' copies not for its writes.
-            is_checked = (is_mine and not request.is_write) or (not is_mine and request.is_write)
-            if is_checked and (refusal := lost_flushes.refusal_of(request)):
-                self._loop.call_soon(on_reply, node, refusal)
-                return
+        # Its own copy must not count for a read, and its peers' copies not for its writes.
+        is_checked = not lost_flushes.has_passed and is_mine != request.is_write
+        if is_checked and (refusal := lost_flushes.refusal_of(request)):
+            self._loop.call_soon(on_reply, node, refusal)
+            return
         now_s = self._loop.time()
         call = OutgoingCall(
             node, request, timeout_s, on_reply, lane, now_s, self.follow_ups, supplies_chunks
@@ -119,17 +121,6 @@ class RequestDispatcher:
         else:
             self._peers.send(node, request, timeout_s, call.receive, lane)
 
-    def send_without_chunks(
-        self,
-        node: NodeId,
-        request: Request[Any],
-        timeout_s: float,
-        on_reply: OnReply[Any],
-        lane: Lane = Lane.CLIENT,
-    ) -> None:
-        """Like `send`, but a write fails at a replica that lacks its chunks."""
-        self.send(node, request, timeout_s, on_reply, lane, False)
-
     def _handle_own(self, call: OutgoingCall) -> None:
         request = call.request
         # Of the follow-ups, only the one for the chunks of a write concerns this node itself.
@@ -139,9 +130,8 @@ class RequestDispatcher:
         hints = self.awaited_hints
         if hints and hints.by_holder and hints.delay_read(request, incoming, self._fetch_own):
             return
-        if self._space.is_near and defer_if_space_short(
-            self._space, request, incoming, self._fetch_own
-        ):
+        space = self._space
+        if space.is_near and defer_if_space_short(space, request, incoming, self._fetch_own):
             return
         try:
             self._fetch_own(request, incoming)

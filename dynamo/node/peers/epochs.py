@@ -16,10 +16,9 @@ connection, because the link in the other direction may be cut.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.placement import decode_placement
@@ -38,7 +37,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
-from dynamo.node.peers.outgoing import PLACEMENT_SENDS_MAX, FollowUps, OutgoingCall
+from dynamo.node.peers.outgoing import FollowUps, OutgoingCall
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, R, Reply, Request
@@ -47,8 +46,6 @@ from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond
 
 log = logging.getLogger(__name__)
-
-_T = TypeVar("_T")
 
 LEARN_S_MAX = 2.0
 """Timeout for sending or fetching a placement, including its commit."""
@@ -64,12 +61,6 @@ READINGS_MAX = 3
 
 Asking several means that an unresponsive peer causes no delay.
 """
-
-
-def _resolve_future(future: asyncio.Future[_T], result: _T) -> None:
-    if not future.done():  # otherwise the waiter is gone
-        future.set_result(result)
-
 
 CATCH_UP_S = 0.5
 """How long a request that was rejected for its outdated epoch waits for the newer placement.
@@ -87,10 +78,7 @@ class EpochSynchroniser(Part):
         self._view = view
         self._peers = peers
         self._clock_s = asyncio.get_running_loop().time
-        self.follow_ups: FollowUps = {
-            UnknownEpoch: self._update_peer,
-            StaleEpoch: self._update_self,
-        }
+        self.follow_ups: FollowUps = {UnknownEpoch: self._update_peer, StaleEpoch: self._catch_up}
         self._reading_from: set[NodeId] = set()
         self._peers_behind: dict[NodeId, list[Callable[[DynamoError | None], object]]] = {}
         # Waiting for a placement to become durable: the peers that sent it, and local requests.
@@ -178,8 +166,8 @@ class EpochSynchroniser(Part):
                 del self._waiting_senders[node]
                 respond(DONE)
         for changed, epoch in self._epoch_waiters.items():
-            if epoch <= in_use:
-                _resolve_future(changed, None)
+            if epoch <= in_use and not changed.done():
+                changed.set_result(None)
 
     async def wait_for_later_epoch(self, epoch: int, until_s: float) -> bool:
         """Wait until this node uses a placement after `epoch`. Returns False if `until_s` passes.
@@ -229,10 +217,6 @@ class EpochSynchroniser(Part):
         )
         self._peers.send(node, request, timeout_s, call.receive, lane)
 
-    def _update_self(self, call: OutgoingCall, refusal: StaleEpoch) -> None:
-        self._catch_up(call.node, call.request)
-        call.on_reply(call.node, refusal)
-
     def _update_peer(self, call: OutgoingCall, refusal: UnknownEpoch) -> None:
         """Send the placement to a peer that does not know it, and then the request again."""
         node = call.node
@@ -259,64 +243,42 @@ class EpochSynchroniser(Part):
         else:
             call.receive(node, error or UnknownEpoch(f"{node} received the placement too late"))
 
-    async def call(self, node: NodeId, request: Request[R], timeout_s: float) -> R:
-        """Like `send`, but return the reply. If the node is being dialled, wait for that first.
-
-        Raises:
-            UnknownEpoch: the node did not learn the placement in time.
-            DynamoError: there was no reply, or the reply was an error.
-        """
-        until_s = self._clock_s() + timeout_s
-        for _ in range(PLACEMENT_SENDS_MAX + 1):
-            try:
-                return await self._peers.call(node, request, max(until_s - self._clock_s(), 0.0))
-            except StaleEpoch:
-                self._catch_up(node, request)
-                raise
-            except UnknownEpoch:
-                pass
-            sent: asyncio.Future[DynamoError | None] = asyncio.get_running_loop().create_future()
-            self._send_placement(node, partial(_resolve_future, sent))
-            await asyncio.wait([sent], timeout=until_s - self._clock_s())
-            if not sent.done() or sent.result() is not None:
-                break
-        raise UnknownEpoch(f"{node} did not receive the placement")
+    def call(self, node: NodeId, request: Request[R], timeout_s: float) -> Awaitable[R]:
+        """Like `send`, but return the reply or raise the error, as `Peers.call` does."""
+        return self._peers.call(node, request, timeout_s, Lane.CLIENT, self.send)
 
     def _send_placement(self, node: NodeId, told: Callable[[DynamoError | None], object]) -> None:
         """Send a peer this node's placement, once for all requests that wait for it."""
         placement = self._view.ring.placement
         assert placement is not None, "requests name the epoch of a placement"
-        if len(self._peers_behind.get(node, ())) >= BEHIND_REQUESTS_MAX:
-            told(
-                UnknownEpoch(
-                    f"{BEHIND_REQUESTS_MAX} requests are already waiting for {node} to receive the"
-                    " placement"
-                )
-            )
+        waiting = self._peers_behind.setdefault(node, [])
+        if len(waiting) >= BEHIND_REQUESTS_MAX:
+            why = f"{len(waiting)} requests are already waiting for {node} to receive the placement"
+            told(UnknownEpoch(why))
             return
-        if node in self._peers_behind:
-            self._peers_behind[node].append(told)
+        waiting.append(told)
+        if len(waiting) > 1:
             return
-        self._peers_behind[node] = [told]
 
         def learnt(node: NodeId, reply: Reply | DynamoError) -> None:
-            error = (
-                None
-                if reply == DONE
-                else UnknownEpoch(f"failed to send the placement to {node}: {reply}"[:500])
-            )
+            error = None
+            if reply != DONE:
+                error = UnknownEpoch(f"failed to send the placement to {node}: {reply}"[:500])
             for told in self._peers_behind.pop(node):
                 told(error)
 
         request = LearnPlacement(encode_fact(placement.to_fact()))
         self._peers.send(node, request, LEARN_S_MAX, learnt, Lane.BACKGROUND)
 
-    def _catch_up(self, node: NodeId, refused: Request[Any]) -> None:
+    def _catch_up(self, call: OutgoingCall, refusal: StaleEpoch) -> None:
         """Fetch the newer placement from a node that rejected a request, unless it has arrived."""
-        refused_epoch = getattr(refused, "epoch", ANY_EPOCH)
+        refused_epoch = getattr(call.request, "epoch", ANY_EPOCH)
         self._note_peer_epoch(refused_epoch + 1)
-        if self._view.known_epoch > refused_epoch:
-            return
+        if self._view.known_epoch <= refused_epoch:
+            self._fetch_placement(call.node)
+        call.on_reply(call.node, refusal)
+
+    def _fetch_placement(self, node: NodeId) -> None:
         if node in self._reading_from or len(self._reading_from) >= READINGS_MAX:
             return
         self._reading_from.add(node)

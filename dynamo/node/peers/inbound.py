@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
@@ -17,16 +17,6 @@ from dynamo.node.peers.hint_wait import HintWait
 from dynamo.rpc.messages.base import EpochCheck, Request
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.objects import ObjectStore
-
-
-class FlushGuard(Protocol):
-    """Delays replies while two nodes know of different flushes (`extensions/flush/guard.py`)."""
-
-    def may_delay_reply(self, request: Request[Any], /) -> bool: ...
-
-    def delay_reply_if_flush_missed(
-        self, request: Request[Any], incoming: IncomingCall
-    ) -> IncomingCall: ...
 
 
 class InboundRequestGate:
@@ -45,11 +35,13 @@ class InboundRequestGate:
         awaited_hints: HintWait,
         *,
         delays_read: Callable[[ReplicaGet, IncomingCall, Handler], bool],
-        flush_guard: FlushGuard,
+        may_delay_reply: Callable[[Request[Any]], bool],
+        delay_reply: Callable[[Request[Any], IncomingCall], IncomingCall],
     ) -> None:
         """Put the checks in front of `handlers`.
 
         `delays_read` returns True if a read has to wait, and then calls the read's handler later.
+        If `may_delay_reply` returns True, `delay_reply` wraps the incoming call.
         """
         self._me = view.me
         self._membership = view.membership
@@ -63,8 +55,9 @@ class InboundRequestGate:
         self._handlers = handlers
         self._awaited_hints = awaited_hints
         self._delays_read = delays_read
-        self._flush_guard = flush_guard
-        self._after_wait = partial(self.handle, has_waited=True)
+        self._may_delay_reply = may_delay_reply
+        self._delay_reply = delay_reply
+        self._resume = partial(self.handle, has_waited=True)
         self._after_fetch = partial(self.handle, has_waited=True, is_fetched=True)
 
     def handle(
@@ -80,15 +73,13 @@ class InboundRequestGate:
         """
         if not has_waited:
             hints = self._awaited_hints
-            if hints.by_holder and hints.delay_read(request, incoming, self._after_wait):
+            if hints.by_holder and hints.delay_read(request, incoming, self._resume):
                 return
             space = self._space
-            if space.is_near and defer_if_space_short(space, request, incoming, self._after_wait):
+            if space.is_near and defer_if_space_short(space, request, incoming, self._resume):
                 return
         if not is_fetched:
-            if type(request) is ReplicaGet and self._delays_read(
-                request, incoming, self._after_wait
-            ):
+            if type(request) is ReplicaGet and self._delays_read(request, incoming, self._resume):
                 return
             if self._fetcher.is_fetch_needed:
                 handle_when_fetched(self._fetcher, request, incoming, self._after_fetch)
@@ -107,6 +98,6 @@ class InboundRequestGate:
         lost_flushes = self._lost_flushes
         if not lost_flushes.has_passed and (refusal := lost_flushes.refusal_of(request)):
             raise refusal
-        if self._flush_guard.may_delay_reply(request):
-            incoming = self._flush_guard.delay_reply_if_flush_missed(request, incoming)
+        if self._may_delay_reply(request):
+            incoming = self._delay_reply(request, incoming)
         self._handlers[type(request)](request, incoming)

@@ -89,9 +89,8 @@ class LargeStateTransfer:
         self._can_split_repairs = can_split_repairs
         self._part_bytes_max = part_bytes_max
         self.plain_bytes_max = min(part_bytes_max, USUAL_TIMEOUT_BYTES_MAX)
-        self.follow_ups: FollowUps = dict.fromkeys(
-            (LargeCopyReply, LargeCopyAfterHintWait), self._fetch_parts
-        )
+        large_replies = LargeCopyReply, LargeCopyAfterHintWait
+        self.follow_ups: FollowUps = dict.fromkeys(large_replies, self._fetch_parts)
         self._timeout_s_max = timeout_s_max
         self._numbers: Iterator[int] = count(1)
 
@@ -110,9 +109,8 @@ class LargeStateTransfer:
         if remaining_s > 0:
             self._send(node, request, remaining_s, on_reply)
         else:
-            on_reply(
-                node, PeerLost(f"timed out before all parts of a key state were sent to {node}")
-            )
+            late = PeerLost(f"timed out before all parts of a key state were sent to {node}")
+            on_reply(node, late)
 
     def _send_repair(
         self, node: NodeId, timeout_s: float, request: Request[Any], on_reply: OnReply[Any]

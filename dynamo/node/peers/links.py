@@ -90,8 +90,6 @@ class PeerLinks(Part):
             self.instances,
             resolve=self._resolve,
             rng=ctx.rng,
-            on_connected=self._on_connected,
-            on_lost=lambda node: self.heartbeats.on_disconnected(node),
             limits=PeersLimits(
                 frame_bytes_max=ctx.frame_bytes_max,
                 dial_timeout_s=HANDSHAKE_S_MAX + (TLS_S_MAX if ctx.config.dials_with_tls else 0),
@@ -117,6 +115,8 @@ class PeerLinks(Part):
         self.heartbeats = Heartbeats(
             ctx, view, self.peers, self.detector, lambda: self.server.callers
         )
+        self.peers.on_connected = self._on_connected
+        self.peers.on_lost = self.heartbeats.on_disconnected
         self.peers.on_answer = self.detector.on_sign_of_life
         self.peers.on_failure = self.heartbeats.probe_until_answered
         self.gossip = Gossip(ctx, view, self.peers, candidates=self._wanted_peers)

@@ -5,10 +5,10 @@ from contextlib import suppress
 from functools import partial
 
 from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
-from dynamo.errors import BadRequest, DynamoError, HintsFull
+from dynamo.errors import BadRequest, DynamoError, HintsFull, NotReady
 from dynamo.node.calls import DONE
 from dynamo.node.part import Handlers, Part, immediate_handler
-from dynamo.node.replica.replica import Replica
+from dynamo.node.replica.replica import LEAVING, Replica
 from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages.base import ANY_EPOCH
@@ -99,7 +99,8 @@ class BatchRequestHandler(Part):
             BadRequest: the batch is malformed.
             NotReady: this node is leaving.
         """
-        self._replica.check_accepts_writes()
+        if not self._replica.accepts_writes:
+            raise NotReady(LEAVING)
         _check(request.keys, request.states)
         _check(request.keys, request.stamps or request.keys)
         if not request.keys:

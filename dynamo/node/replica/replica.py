@@ -43,6 +43,9 @@ log = logging.getLogger(__name__)
 
 KEYS_PAGE_MAX = 1000
 
+LEAVING = "this node is leaving the cluster"
+"""Why a write is refused unless the replica `accepts_writes`."""
+
 _POLICIES = frozenset(Conflicts)
 
 LOG_EVERY = 1000
@@ -88,7 +91,7 @@ class Replica(Part):
         self._refill = stores.refill
         self._unverified = stores.objects.unverified.keys
         self._may_lack = stores.may_have_lost
-        self._takes_writes = True
+        self.accepts_writes = True
         self._stalled_s = serve_uncommitted_after_s(ctx.config.hedge_delay_s)
         self.stalled_keys = partial(
             stores.objects.keys_with_stalled_writes, delay_s=self._stalled_s
@@ -114,16 +117,7 @@ class Replica(Part):
 
     def set_accepts_writes(self, takes: bool) -> None:
         """Set whether this node accepts replica writes. A leaving node does not."""
-        self._takes_writes = takes
-
-    def check_accepts_writes(self) -> None:
-        """Check that this node accepts replica writes.
-
-        Raises:
-            NotReady: this node is leaving.
-        """
-        if not self._takes_writes:
-            raise NotReady("this node is leaving the cluster")
+        self.accepts_writes = takes
 
     def put(self, request: ReplicaPut, respond: Respond) -> None:
         """Merge a state into the local copy or a hint, and acknowledge it once it is durable.
@@ -145,7 +139,8 @@ class Replica(Part):
         def stored(error: DynamoError | None) -> None:
             respond(self.record_commit_and_get_reply(error))
 
-        self.check_accepts_writes()
+        if not self.accepts_writes:
+            raise NotReady(LEAVING)
         if request.stamp:
             self.conditions.check_write(request.key, request.stamp)
         self._counters.vnode_puts += 1

@@ -78,10 +78,10 @@ def slow_path_count(world):
 def hint_messages(monkeypatch):
     sent, send = [], RequestDispatcher.send
 
-    def record(dispatcher, node, request, *arguments):
+    def record(dispatcher, node, request, *arguments, **options):
         if request.is_write and getattr(request, "stands_in_for", ""):
             sent.append(request)
-        send(dispatcher, node, request, *arguments)
+        send(dispatcher, node, request, *arguments, **options)
 
     monkeypatch.setattr(RequestDispatcher, "send", record)
     return sent

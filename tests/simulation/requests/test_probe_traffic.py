@@ -32,10 +32,10 @@ def probed(monkeypatch):
     """The receiver of each probe that any node has sent."""
     receivers, send = [], RequestDispatcher.send
 
-    def recording_send(dispatcher, node, request, *others):
+    def recording_send(dispatcher, node, request, *others, **options):
         if type(request) is Probe:
             receivers.append(node)
-        send(dispatcher, node, request, *others)
+        send(dispatcher, node, request, *others, **options)
 
     monkeypatch.setattr(RequestDispatcher, "send", recording_send)
     return receivers

@@ -20,7 +20,7 @@ async def test_rejected_resend_keeps_outcome_of_first_attempt():
     copier = SimpleNamespace(
         running_copy_age_s=lambda *_: 0, lift_rate_limit=lambda *_: None, copy_chunks_to=AsyncMock()
     )
-    dispatch = SimpleNamespace(follow_ups={}, send_without_chunks=replicas.send)
+    dispatch = SimpleNamespace(follow_ups={}, send=lambda *call, **_: replicas.send(*call))
     context = replicas.context(N1, tasks=tasks)
     ChunkSupplier(context, Opened().store, dispatch, copier)
     call = OutgoingCall(

@@ -209,11 +209,11 @@ async def peering(
         PeerProcessRegistry(SILENCE_S),
         resolve=addresses.get,
         rng=random.Random(1),
-        on_connected=seen.connected,
-        on_lost=seen.lost,
         limits=limits or PeersLimits(),
     )
     seen.watch(peers)
+    peers.on_connected = seen.connected
+    peers.on_lost = seen.lost
     peers.keep_connected_to(addresses)
     try:
         yield peers

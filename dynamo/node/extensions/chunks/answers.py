@@ -8,11 +8,11 @@ from typing import Final
 
 from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, child_chunk_ids, chunk_id_of
 from dynamo.core.ids import check_encoded_key
-from dynamo.errors import BadRequest, DynamoError, StorageError
+from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
-from dynamo.node.replica.replica import Replica
+from dynamo.node.replica.replica import LEAVING, Replica
 from dynamo.node.streaming.state_puller import charge_transfer_ms, state_cost_units
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import (
@@ -61,7 +61,8 @@ class ChunkRequestHandler(Part):
         return self._store.chunks_of(key)
 
     def _fill(self, request: StoreChunks, incoming: IncomingCall) -> None:
-        self._replica.check_accepts_writes()
+        if not self._replica.accepts_writes:
+            raise NotReady(LEAVING)
         chunks = self._chunks_of(request.key, request.roots)
         # A restore of data that is already here stores no new root record, so only the timeout
         # would release the pinned chunks. Keep that timeout short.

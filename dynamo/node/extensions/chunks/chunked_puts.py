@@ -82,7 +82,7 @@ class ChunkSupplier:
         timeout_s = call.timeout_s
         pace = TransferKind.REPAIR if call.lane is Lane.BACKGROUND else TransferKind.NONE
         supply = partial(self._supply, node, pace, sent_s + timeout_s * 3 / 4, timeout_s)
-        send = self._dispatch.send_without_chunks
+        send = partial(self._dispatch.send, supplies_chunks=False)
         in_lane = in_background(send) if call.lane is Lane.BACKGROUND else send
         writes = _writes(call)
         try:

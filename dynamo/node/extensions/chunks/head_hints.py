@@ -19,7 +19,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
-from dynamo.node.replica.replica import Replica
+from dynamo.node.replica.replica import LEAVING, Replica
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.chunks import StoreCollectionHint, TransferKind
 from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet
@@ -51,7 +51,8 @@ class CollectionHints(Part):
     def _keep(self, request: StoreCollectionHint, incoming: IncomingCall) -> None:
         if not is_node_id(request.target):
             raise BadRequest(f"{request.target!r:.80} is not a valid node id")
-        self._replica.check_accepts_writes()
+        if not self._replica.accepts_writes:
+            raise NotReady(LEAVING)
         self._hints.merge(
             NodeId(request.target),
             request.key,
