@@ -6,7 +6,7 @@ and a ring provides lookups in that placement. `preference_list.py` chooses amon
 nodes when some are unreachable.
 """
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 from mmh3 import hash64
@@ -121,12 +121,6 @@ class Ring:
                 groups.setdefault(alike, (preference, []))[1].append(partition)
             self._partition_groups[n, count] = list(groups.values())
         return self._partition_groups[n, count]
-
-    def sloppy_slots(
-        self, partition: int, n: int, reachable: Container[NodeId]
-    ) -> tuple[Slot, ...]:
-        """The nodes to ask for a sloppy quorum (see `PreferenceList.sloppy_slots_among`)."""
-        return self.preference_list(partition, n).sloppy_slots_among(reachable)
 
     # -- from a node to its partitions -------------------------------------------------------------
 

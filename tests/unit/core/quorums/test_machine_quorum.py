@@ -28,7 +28,7 @@ def test_slots_span_as_many_reachable_machines_as_possible(data, machines):
     ring = Ring(8, founding_placement(seats, 8, {b"type": 3}, born_ms=1))
     up = data.draw(st.sets(st.sampled_from([*seats])))
     for partition in range(8):
-        slots = ring.sloppy_slots(partition, 3, up)
+        slots = ring.preference_list(partition, 3).sloppy_slots_among(up)
         used = {seats[node].machine for node, _ in slots}
         assert len({node for node, _ in slots}) == len(slots) == min(len(up), 3)
         if len({*machines}) >= 3:
@@ -41,7 +41,11 @@ def test_the_stand_ins_for_a_dead_machine_are_spread_over_all_other_nodes():
     }
     ring = Ring(256, founding_placement(seats, 256, {b"type": 3}, born_ms=1))
     up = {node for node in seats if node[0] != "c"}
-    slots = (slot for partition in range(256) for slot in ring.sloppy_slots(partition, 3, up))
+    slots = (
+        slot
+        for partition in range(256)
+        for slot in ring.preference_list(partition, 3).sloppy_slots_among(up)
+    )
     loads = Counter(node for node, stands_in_for in slots if stands_in_for)
     assert max(loads.values()) < 1.5 * 256 / len(up)
 
@@ -135,7 +139,7 @@ def test_no_machine_holds_one_copy_and_awaits_another(data, machines):
     up = data.draw(st.sets(st.sampled_from(list(placement.members))))
     for partition in range(8):
         involved = Counter()
-        for slot in Ring(8, placement).sloppy_slots(partition, 3, up):
+        for slot in Ring(8, placement).preference_list(partition, 3).sloppy_slots_among(up):
             involved.update({placement.machines[node] for node in slot if node})
         assert set(involved.values()) <= {1}
 

@@ -10,6 +10,7 @@ from dynamo.core.cluster.placement import PlacementMember, first_placement
 from dynamo.errors import PeerLost, StaleEpoch, UnknownEpoch
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers import epochs
+from dynamo.node.peers.outgoing import PLACEMENT_SENDS_MAX
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.placement import LearnPlacement, PlacementReply, ReadPlacement
 from dynamo.rpc.messages.replicas import ReplicaPut
@@ -41,7 +42,7 @@ class Sender(Replicas):
 
 async def test_placement_is_resent_limited_number_of_times():
     assert Sender().ask(N2, AHEAD, Done(), AHEAD, Done(), Done()).replies == [Done()]
-    assert Sender().ask(N2, *[AHEAD, Done()] * epochs.PLACEMENT_SENDS_MAX, AHEAD).replies == [AHEAD]
+    assert Sender().ask(N2, *[AHEAD, Done()] * PLACEMENT_SENDS_MAX, AHEAD).replies == [AHEAD]
 
 
 async def test_wait_for_lagging_peer_ends_at_deadline():
