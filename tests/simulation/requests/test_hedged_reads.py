@@ -73,7 +73,7 @@ def test_hedging_keeps_latency_within_twice_baseline_p99(fault, index, r):
         assert max(await latencies_s(world, at, 100, quorum)) <= 2 * quiet_p99_s
         assert 0 < world.sum_counters()["reads_hedged"] - hedged < 25
 
-    in_world(1, four_nodes(), scenario)
+    in_world(2, four_nodes(), scenario)
 
 
 def test_reads_prefer_fastest_peer_and_return_to_recovered_one():
