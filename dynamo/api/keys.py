@@ -52,7 +52,7 @@ Otherwise a long pipeline would always begin a write just before the deadline, w
 for a slow commit.
 """
 
-_SLOW_READS_AT_ONCE_MAX: Final = 8  # concurrent slow-path reads of one request
+_SLOW_READS_AT_ONCE_MAX: Final = 8  # concurrent reads in tasks, for one request
 _KEY_REQUEST_STEPS: Final = 16  # the `WorkBudget` cost of starting one key request
 
 

@@ -43,8 +43,6 @@ _USUAL_VALUES = {
 
 _CONNECTION_OPTIONS = ("--node", "--user", "--login-file", "--ca-file", "--config")
 
-_SLOW_PATH = "keys that took the slow path because "
-
 _ENVIRONMENT = """\
 ## Environment variables
 
@@ -298,12 +296,11 @@ async def scrape(directory):
 
 def metrics_page(scraped):
     described = re.findall(r"^# HELP (dynamo_\w+) (.*)\n# TYPE \1 (\w+)$", scraped, re.M)
-    metrics, slow_path = [], []
+    metrics = []
     for name, meaning, kind in sorted(described):
         is_usual = kind == ("counter" if name.endswith("_total") else "gauge")
         label = f"`{name}`" if is_usual else f"`{name}` ({kind})"
-        items = slow_path if meaning.startswith(_SLOW_PATH) else metrics
-        items.append((label, meaning.removeprefix(_SLOW_PATH)))
+        metrics.append((label, meaning))
     return _page(
         "# Metrics",
         "Each node serves these at `/metrics`, beside the usual `process_` metrics. A name that"
@@ -311,9 +308,6 @@ def metrics_page(scraped):
         " gauges, unless they are marked.\n[Monitoring](../operate/monitoring.md#prometheus)"
         " says what to alert on.",
         _bullets(metrics),
-        "## The slow path",
-        "These count the keys that took the slow path, by the cause.",
-        _bullets(slow_path),
     )
 
 

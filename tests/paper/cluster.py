@@ -191,7 +191,7 @@ class Cluster:
     # -- messages ----------------------------------------------------------------------------------
 
     def intercept_messages(self):
-        """Record at the dispatchers, because a request with `trace=true` takes the slow path."""
+        """Record at the dispatchers, which see every message, unlike a receipt."""
         initialize = RequestDispatcher.__init__
 
         def initialize_and_intercept(dispatcher, view, *arguments, **options):

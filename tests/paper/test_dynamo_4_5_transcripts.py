@@ -1,6 +1,6 @@
 """Dynamo §4.5, get and put: the messages of five requests, with N = 3 and R = W = 2.
 
-A, B and C are the primaries, and D and E are the stand-ins. On the fast path, the coordinator uses
+A, B and C are the primaries, and D and E are the stand-ins. In a batch, the coordinator uses
 its own copy without a message, and that copy counts towards the quorum.
 """
 
@@ -91,11 +91,9 @@ async def test_batch_continues_on_the_next_stand_in_after_a_second_failure(clust
         A -> B  write j and k
         A -> D  write j and k, hint for C
         B -> A  failed
-        A -> E  write j, hint for B
-        A -> E  write k, hint for B
+        A -> E  write j and k, hint for B
         D -> A  stored
         A -> client  204
-        E -> A  stored
         E -> A  stored
         A -> client  204
     """

@@ -12,7 +12,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from dynamo.api.objects import ObjectService
-from dynamo.core.cluster.route_rules import ALL_SLOTS, BELOW_QUORUM, COMPLETE, QuorumRules
+from dynamo.core.cluster.route_rules import ALL_SLOTS, COMPLETE, QuorumRules
 from dynamo.core.objects import conflicts
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
@@ -23,7 +23,7 @@ from dynamo.node.repair.handoff import Handoff
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.writes import write_batches
-from dynamo.node.requests.writes.slow_write import SlowPathWrite
+from dynamo.node.requests.writes.quorum_write import QuorumWrite
 from dynamo.node.requests.writes.version_generator import PutChange
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING
@@ -74,26 +74,16 @@ def counts_its_own_vote_twice() -> Iterator[None]:
     """A coordinator's own copy counts as the coordinator's and as a replica's."""
 
     def wrong(right: Wrong) -> Wrong:
-        def on_reply(write: SlowPathWrite, node: str, reply: object) -> None:
-            if node == write._ctx.me and type(reply) is Done:
-                write._tally.record_stand_in_asked("twin", node)
-                write._tally.record_success("twin")
+        def on_reply(write: QuorumWrite, node: str, reply: object) -> None:
+            if node == write.ctx.me and type(reply) is Done:
+                write.tally.record_stand_in_asked("twin", None)
+                write.tally.record_success("twin")
+                write.stored_by.add("twin")
             right(write, node, reply)
 
         return on_reply
 
-    def wrong_add(right: Wrong) -> Wrong:
-        def add(batch: object, write: write_batches.BatchedWrite, size_bytes: int) -> None:
-            needed = write.request.write.required_acks - 1
-            write.rule = lambda acked: COMPLETE if acked.bit_count() >= needed else BELOW_QUORUM
-            right(batch, write, size_bytes)
-
-        return add
-
-    with (
-        replaced(SlowPathWrite, "on_reply", wrong),
-        replaced(write_batches._SentBatch, "add", wrong_add),
-    ):
+    with replaced(QuorumWrite, "on_reply", wrong):
         yield
 
 
@@ -137,7 +127,7 @@ def drops_every_500th_write() -> Iterator[None]:
                     it.writer.versions.forget_detached_writes(key_request.encoded)
                     key_request.acks = key_request.write.required_acks
                     key_requests.remove(key_request)
-                    it.accept([key_request])
+                    it.finish([key_request])
             right(it, key_requests)
 
         return begin

@@ -1,5 +1,6 @@
 """Bugs that act only in a rare situation: a crash at one moment, a full disk, a stalled move."""
 
+import math
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -9,7 +10,7 @@ from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.calls import DONE
 from dynamo.node.extensions.coverage.scans import ListingContext
 from dynamo.node.replica.batches import BatchRequestHandler
-from dynamo.node.requests.reads.read_batches import ReadBatches
+from dynamo.node.requests.reads.read_batches import _BatchCall
 from dynamo.node.streaming.orphans import OrphanCleaner
 from dynamo.storage.disk.log import log_files, logged_store
 from dynamo.storage.disk.log.checkpoint import Checkpoint
@@ -85,15 +86,15 @@ def hedge_answers_with_what_it_has():
     """If the other replica is later than usual, the one object at hand is the answer."""
 
     def wrong(right):
-        def hedge(batches, key, *rest):
-            if key.state is None:
-                right(batches, key, *rest)
-            else:
-                batches.finish_agreed_reads([key])
+        def hedge(call, read, questions):
+            if read.lacks_object or not read.replies:
+                return right(call, read, questions)
+            call.batches.finish([read])
+            return math.inf
 
         return hedge
 
-    return replaced(ReadBatches, "hedge_with_spare_primary", wrong)
+    return replaced(_BatchCall, "hedge", wrong)
 
 
 def batch_hides_failed_writes():

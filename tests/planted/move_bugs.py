@@ -13,8 +13,7 @@ from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.placement import voter
 from dynamo.node.placement.decommissioner import Decommissioner
-from dynamo.node.requests.phases import WritingPhase
-from dynamo.node.requests.writes import slow_write as writes
+from dynamo.node.requests.writes import quorum_write as writes
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.streaming.new_replicas import IncomingPartitionCopier
 from dynamo.storage.hints.hints import HintStore
@@ -80,9 +79,10 @@ def a_refused_write_keeps_its_answers():
     def wrong(right):
         def new_write(writer, key_request, *more):
             before, anew = key_request.phase, right(writer, key_request, *more)
-            for node in before.write._tally.succeeded if isinstance(before, WritingPhase) else ():
-                anew._tally.record_stand_in_asked(f"earlier {node}", None)
-                anew._tally.record_success(f"earlier {node}")
+            for node in before.stored_by if isinstance(before, writes.QuorumWrite) else ():
+                anew.tally.record_stand_in_asked(f"earlier {node}", None)
+                anew.stored_by.add(f"earlier {node}")
+                anew.tally.record_success(f"earlier {node}")
             return anew
 
         return new_write

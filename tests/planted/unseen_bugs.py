@@ -3,7 +3,7 @@
 from dynamo.api import contexts
 from dynamo.core.queries.query import Completeness
 from dynamo.node.extensions.coverage.key_lister import KeyLister
-from dynamo.node.requests.reads.slow_read import SlowPathRead
+from dynamo.node.requests.reads.quorum_read import QuorumRead
 from tests.planted.replacing import replaced
 
 
@@ -14,7 +14,7 @@ def contexts_fit_any_key():
 
 def stand_ins_pass_for_primaries():
     """Any answer to a read proves that a key is absent."""
-    return replaced(SlowPathRead, "answered_primary_count", lambda _: lambda _: 1)
+    return replaced(QuorumRead, "_complete_primaries", lambda _: lambda read: read.clocks)
 
 
 def lists_look_complete():

@@ -97,7 +97,7 @@ class HeldUpdates(HeldKeyRequests):
 def fail_updates(at, errors):
     """Updates of these keys raise these errors."""
     held = HeldUpdates(at)
-    write = held._slow_path
+    write = held._run
     held.let_go.set()
 
     async def failing(request):
@@ -105,7 +105,7 @@ def fail_updates(at, errors):
         if request.error is None:
             await write(request)
 
-    held._slow_path = failing
+    held._run = failing
 
 
 @asynccontextmanager

@@ -7,10 +7,13 @@ from textwrap import dedent
 
 import pytest
 
+from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import ACTOR_BYTES
+from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.node.requests.reads.replies import ReadReplies
+from dynamo.rpc.messages.replicas import CopyReply
+from tests.unit.node.replicas import N2, N5, Replicas, route
 
 PAGE = Path(__file__).parents[2] / "docs/learn/reading-the-code.md"
 TEXT = PAGE.read_text()
@@ -92,18 +95,21 @@ def test_worked_example_shows_the_states_and_dots_of_real_writes():
     assert f"in the second row, {' and '.join(dots)}." in TEXT
 
 
-def test_read_of_the_cart_fetches_from_n5_and_returns_the_context_shown():
+async def test_read_of_the_cart_fetches_from_n5_and_returns_the_context_shown():
     milk = EMPTY.write(actor_of("n2"), b"milk", {}, 0)
     tea = EMPTY.write(actor_of("n5"), b"tea", {}, 0)
     assert f"`{format_state(milk)}` and `{format_state(tea)}`" in TEXT
 
-    replies = ReadReplies()
-    replies.add("n2", encode_siblings(milk), whole=True)
-    replies.add("n5", clock_of(encode_siblings(tea)), whole=False)
-    assert replies.merge_copies() == ["n5"]
+    replicas = Replicas()
+    way = route((Slot(N2), Slot(N5)))
+    read = replicas.read(replicas.context(N2), b"cart", way, ReadQuorum(n=3, r=2))
+    read.start(0.0)
+    replicas.answer(N2, CopyReply(encode_siblings(milk)))
+    replicas.answer(N5, CopyReply(clock_of(encode_siblings(tea))))
+    assert replicas.names() == [N5]
 
-    replies.add("n5", encode_siblings(tea), whole=True)
-    merged = replies.merge_copies()
+    replicas.answer(N5, CopyReply(encode_siblings(tea)))
+    merged = await read.done
     assert [value for _, value in merged.dots()] == [b"milk", b"tea"]
     context = ", ".join(f"{node_of(actor)}: {count}" for actor, count in merged.context().items())
     assert f"with the context `{{{context}}}`" in TEXT

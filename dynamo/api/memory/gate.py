@@ -1,7 +1,8 @@
 """Makes a client's key request reserve memory before it reads or writes a large value.
 
-Large values always take the slow path, so the gate stands at its entrance, and costs batched
-requests nothing. Only the node that received a request makes it wait, because queued requests from
+A request for a large value always runs in a task, so the gate stands at the start of those tasks,
+and costs batched requests nothing.
+ Only the node that received a request makes it wait, because queued requests from
 peers could deadlock.
 
 A request never waits while it holds a state, which the proof in `node/tombstones/collector.py`
@@ -25,8 +26,9 @@ from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Key
 from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
-from dynamo.node.requests.phases import QUEUED, ROUTED, WritingPhase
-from dynamo.node.requests.reads.slow_read import MemoryNeeded
+from dynamo.node.requests.phases import QUEUED, ROUTED
+from dynamo.node.requests.reads.quorum_read import MemoryNeeded
+from dynamo.node.requests.writes.quorum_write import QuorumWrite
 
 _T = TypeVar("_T")
 
@@ -211,7 +213,7 @@ class MemoryGate:
                     request.source.ticket.expires_s = 0.0  # frees its seats at the next beat
                 continue
             self._schedule_replica_check()
-            if isinstance(request.phase, WritingPhase) and len(request.phase.write.stored_by) >= 2:
+            if isinstance(request.phase, QuorumWrite) and len(request.phase.stored_by) >= 2:
                 self._awaiting_replicas.add(lease)
 
     def _finish(self, request: AnyKeyRequest, lease: Lease) -> None:
@@ -220,7 +222,7 @@ class MemoryGate:
             self._sizes.record(request.key, request.encoded, request.change_bytes)
         if request.precedes_write and request.on_done is not None:
             self.kept[request.owner] = lease
-        elif isinstance(request.phase, WritingPhase):
-            request.phase.write.call_when_settled(release, _LAST_REPLICA_S_MAX)
+        elif isinstance(request.phase, QuorumWrite):
+            request.phase.call_when_settled(release, _LAST_REPLICA_S_MAX)
         else:
             release()

@@ -1,9 +1,9 @@
 """Decides which successful replies complete a request, once for all routes of the same shape.
 
-A batch cannot afford a `Tally` for each request. It only records who has replied, as one bit for
+A `Tally` is too costly for every request. A request only records who has replied, as one bit for
 each slot of the route, and looks that number up in a *rule*. The rule asks `Tally` and the majority
 rule (`core/quorums/grace.py`) the first time, and then remembers the answer. Dead primaries,
-stand-ins, moves and `node_confirms` therefore need no quorum logic of their own on the fast path.
+stand-ins, moves and `node_confirms` therefore need no quorum logic of their own.
 
     slots A, B and D (standing in for C), W = 2
     A        0b001   BELOW_QUORUM

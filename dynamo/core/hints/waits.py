@@ -8,7 +8,7 @@ from typing import Final
 from dynamo.core.quorums.timing import OVERDUE_DELIVERY, PROBE_FRACTION, RESERVED_DELAYS
 
 _SHARE_OF_SHORT_TIMEOUT: Final = 0.25
-"""A read can wait in up to three steps: for the local copy, in a batch, and on the slow path."""
+"""A read can wait in up to three steps: for the local copy, in a batch, and in a task."""
 
 _DELIVERY_ROUND_TRIPS: Final = 3
 """A delivery takes two round trips. The third allows for their variation."""

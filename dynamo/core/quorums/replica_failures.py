@@ -1,6 +1,6 @@
 """The decision table for a replica that has not stored a write (Dynamo 4.6).
 
-`node/requests/writes/slow_write.py` classifies each failure and carries out the action.
+`node/requests/writes/quorum_write.py` classifies each failure and carries out the action.
 """
 
 import enum

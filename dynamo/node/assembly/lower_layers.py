@@ -206,7 +206,7 @@ class LowerLayers:
         self.stragglers = StragglerDetector(
             ctx, view, self.dispatch.send, self.links.peers, self.links.heartbeats
         )
-        self._senders = Senders(self.dispatch.send, batches.send, epochs, self.stragglers)
+        self._senders = Senders(self.dispatch.send, batches, epochs, self.stragglers)
 
     def _build_replica(self) -> None:
         ctx = self.ctx

@@ -1,4 +1,4 @@
-"""Sends the small writes to one primary from one event loop iteration as a single message.
+"""Combines the writes to one node from one event loop iteration into a single message.
 
 They would share a TCP segment and a commit anyway, so none waits longer. Batching saves framing,
 checking, timing and acknowledging each write separately.
@@ -6,9 +6,12 @@ checking, timing and acknowledging each write separately.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence, Sized
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
+from functools import partial
+from itertools import repeat
 from typing import Any
 
+from msgspec import Struct
 from msgspec.structs import astuple
 
 from dynamo.core.ids import NodeId
@@ -17,7 +20,7 @@ from dynamo.node.calls import DONE, Send
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.failures import to_error, to_failed
 from dynamo.rpc.lanes import Lane
-from dynamo.rpc.messages.base import Done, Failed, Reply, Request
+from dynamo.rpc.messages.base import ANY_EPOCH, Done, Failed, Reply, Request
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
     HintPuts,
@@ -30,31 +33,23 @@ log = logging.getLogger(__name__)
 
 BATCH_BYTES_MAX = 256 * 2**10
 
+Put = tuple[bytes, bytes, bytes, OnReply[Any]]
+"""An encoded key, its state, its Paxos stamp or b"", and the callback for the reply."""
 
-class _PutBatch:
-    """Writes to one node that share a placement epoch and a lane."""
+_Slot = tuple[NodeId, NodeId | None]
 
-    __slots__ = ("callbacks", "epoch", "lane", "puts", "size_bytes", "until_s")
 
-    def __init__(self, epoch: int, lane: Lane, until_s: float) -> None:
-        self.epoch = epoch
-        self.lane = lane
-        self.until_s = until_s
-        self.size_bytes = 0
-        self.puts: list[ReplicaPut] = []
-        self.callbacks: list[OnReply[Any]] = []
+class _Queue(Struct):
+    """The writes to one node, in one role, that share a placement epoch and a lane."""
 
-    def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        replies = split_batch_reply(reply, len(self.callbacks))
-        for on_reply, own in zip(self.callbacks, replies, strict=True):
-            try:
-                on_reply(node, own)
-            except Exception:  # the other writes of the batch must still get their replies
-                log.exception("reply callback failed", extra={"peer": node})
+    puts: list[Put]
+    timeout_s: float
+    lane: Lane
+    sends_stamps: bool
 
 
 class ReplicaPutBatcher:
-    """Batches the replica writes to each peer. Hints and other requests are sent unchanged."""
+    """Queues replica writes and hints until they are flushed. A batch has its first timeout."""
 
     def __init__(
         self,
@@ -73,7 +68,8 @@ class ReplicaPutBatcher:
         self._send = send
         self._bytes_max = min(state_bytes_max, BATCH_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
-        self._open: dict[NodeId, _PutBatch] = {}
+        self._queues: dict[tuple[_Slot, int, bool], _Queue] = {}
+        self._waiting_since_s: float | None = None
 
     def send(
         self,
@@ -83,63 +79,103 @@ class ReplicaPutBatcher:
         on_reply: OnReply[Any],
         lane: Lane = Lane.CLIENT,
     ) -> None:
-        """Send a request. A batch uses the timeout of its first write."""
-        if type(request) is not ReplicaPut or request.stands_in_for or node == self._me:
-            self._send(node, request, timeout_s, on_reply, lane)
-            return
-        size_bytes = len(request.key) + len(request.state)
-        bytes_max = self._bytes_max
-        if lane is Lane.BACKGROUND:
-            bytes_max = self._repair_bytes(node, bytes_max)
-        batch = self._open.get(node)
-        if (
-            batch is None
-            or batch.epoch != request.epoch
-            or batch.lane is not lane
-            or batch.size_bytes + size_bytes > bytes_max
-            or len(batch.puts) >= KEYS_MAX
-        ):
-            if batch is not None:
-                self._send_batch(node, batch)
-            elif not self._open:
-                self._loop.call_soon(self._flush)
-            batch = self._open[node] = _PutBatch(request.epoch, lane, self._loop.time() + timeout_s)
-        batch.size_bytes += size_bytes
-        batch.puts.append(request)
-        batch.callbacks.append(on_reply)
-
-    def _flush(self) -> None:
-        batches = self._open
-        self._open = {}
-        for node, batch in batches.items():
-            self._send_batch(node, batch)
-
-    def _send_batch(self, node: NodeId, batch: _PutBatch) -> None:
-        # A pause of this process counts against the timeout, as time on the network does.
-        remaining_s = batch.until_s - self._loop.time()
-        puts = batch.puts
-        if remaining_s <= 0:
-            late = PeerUnreachable(f"timed out before the request was sent to {node}")
-            self._loop.call_soon(batch.on_reply, node, late)
-        elif len(puts) == 1:
-            self._send(node, puts[0], remaining_s, batch.callbacks[0], batch.lane)
+        """Send a write in the next event loop iteration, and any other request now."""
+        if type(request) is ReplicaPut:
+            slot = node, NodeId(request.stands_in_for) or None
+            put = request.key, request.state, request.stamp, on_reply
+            self.add([slot], put, request.epoch, timeout_s, lane)
+            self.flush_soon()
         else:
-            keys = [put.key for put in puts]
-            states = [put.state for put in puts]
-            request = make_put_message(keys, states, "", batch.epoch, [put.stamp for put in puts])
-            self._send(node, request, remaining_s, batch.on_reply, batch.lane)
+            self._send(node, request, timeout_s, on_reply, lane)
+
+    def add(
+        self,
+        slots: Iterable[_Slot],
+        put: Put,
+        epoch: int,
+        timeout_s: float,
+        lane: Lane = Lane.CLIENT,
+    ) -> None:
+        """Queue a write for each slot. Only primaries check Paxos stamps, so only they get one."""
+        is_for_client = lane is Lane.CLIENT
+        for slot in slots:
+            if queue := self._queues.get((slot, epoch, is_for_client)):
+                queue.puts.append(put)
+            else:
+                self._queues[slot, epoch, is_for_client] = _Queue(
+                    [put], timeout_s, lane, slot[1] is None
+                )
+
+    def add_own_hint(self, primary: NodeId, put: Put, timeout_s: float) -> None:
+        """Queue a hint that this node keeps as a primary, and whose stamp it therefore checks."""
+        name = (self._me, primary), ANY_EPOCH, True
+        queue = _Queue([], timeout_s, Lane.CLIENT, sends_stamps=True)
+        self._queues.setdefault(name, queue).puts.append(put)
+
+    def flush_soon(self) -> None:
+        """Flush in the next event loop iteration, so that other writes can share the messages."""
+        if self._waiting_since_s is None:
+            self._waiting_since_s = self._loop.time()
+            self._loop.call_soon(self.flush)
+
+    def flush(self, after_replies: Callable[[], None] | None = None) -> None:
+        """Send the queued writes. `after_replies` follows the callbacks of each message."""
+        queues = self._queues
+        self._queues = {}
+        # A pause of this process counts against the timeout, as time on the network does.
+        since_s = self._waiting_since_s
+        waited_s = 0.0 if since_s is None else self._loop.time() - since_s
+        self._waiting_since_s = None
+        for ((node, stands_in_for), epoch, _), queue in queues.items():
+            left_s = queue.timeout_s - waited_s
+            for puts in [queue.puts] if len(queue.puts) == 1 else self._split(node, queue):
+                keys, states, stamps, callbacks = zip(*puts, strict=True)
+                on_reply = partial(_deliver_replies, callbacks, after_replies)
+                if left_s <= 0:
+                    late = PeerUnreachable(f"timed out before the request was sent to {node}")
+                    self._loop.call_soon(on_reply, node, late)
+                    continue
+                sent = list(stamps) if queue.sends_stamps and any(stamps) else []
+                message: Request[Any]
+                if len(keys) == 1:
+                    message = ReplicaPut(keys[0], states[0], stands_in_for or "", epoch, *sent)
+                elif stands_in_for:
+                    message = HintPuts(list(keys), list(states), stands_in_for, epoch, sent)
+                else:
+                    message = ReplicaPuts(list(keys), list(states), epoch, sent)
+                self._send(node, message, left_s, on_reply, queue.lane)
+
+    def _split(self, node: NodeId, queue: _Queue) -> Iterator[list[Put]]:
+        """Split a queue into the contents of messages."""
+        bytes_max = self._bytes_max
+        if queue.lane is Lane.BACKGROUND:
+            bytes_max = self._repair_bytes(node, bytes_max)
+        first = 0
+        size_bytes = 0
+        for at, (key, state, _, _) in enumerate(queue.puts):
+            put_bytes = len(key) + len(state)
+            size_bytes += put_bytes
+            if at > first and (size_bytes > bytes_max or at - first == KEYS_MAX):
+                yield queue.puts[first:at]
+                first = at
+                size_bytes = put_bytes
+        yield queue.puts[first:]
 
 
-def make_put_message(
-    keys: list[bytes], states: list[bytes], stands_in_for: str, epoch: int, stamps: list[bytes]
-) -> ReplicaPut | ReplicaPuts | HintPuts:
-    """The smallest message that carries these writes. `stamps` may be empty."""
-    if len(keys) == 1:
-        return ReplicaPut(keys[0], states[0], stands_in_for, epoch, stamps[0] if stamps else b"")
-    stamps = stamps if any(stamps) else []
-    if stands_in_for:
-        return HintPuts(keys, states, stands_in_for, epoch, stamps)
-    return ReplicaPuts(keys, states, epoch, stamps)
+def _deliver_replies(
+    callbacks: Sequence[OnReply[Any]],
+    after_replies: Callable[[], None] | None,
+    node: NodeId,
+    reply: Reply | DynamoError,
+) -> None:
+    replies = repeat(reply) if type(reply) is Done else split_batch_reply(reply, len(callbacks))
+    for on_reply, own in zip(callbacks, replies, strict=False):
+        try:
+            on_reply(node, own)
+        except Exception:  # the other writes of the batch must still get their replies
+            log.exception("reply callback failed", extra={"peer": node})
+    if after_replies is not None:
+        after_replies()
 
 
 def join_batch_replies(outcomes: Sequence[Done | DynamoError]) -> Done | PutsFailed:

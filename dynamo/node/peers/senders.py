@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from dynamo.node.calls import Send
 from dynamo.node.peers.epochs import EpochSynchroniser
+from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.peers.straggler_detector import StragglerDetector
 
 
@@ -13,12 +14,12 @@ class Senders:
 
     Attributes:
         send: sends a request immediately.
-        send_batched: combines the small writes of one event loop iteration into one message.
+        outbox: combines the small writes of one event loop iteration into one message.
         epochs: fetches the newer placement from a node that has rejected a request as outdated.
         stragglers: finds the nodes that a request should stop waiting for.
     """
 
     send: Send
-    send_batched: Send
+    outbox: ReplicaPutBatcher
     epochs: EpochSynchroniser
     stragglers: StragglerDetector

@@ -1,8 +1,8 @@
 """Adapts the routes of sloppy requests to peers that have sent nothing for their grace period.
 
 The failure detector needs another second or two to mark such a peer as down. Until then, each
-request that needs the peer would ask it, find it to be a straggler, and turn to a stand-in on the
-slow path. Asking the stand-in from the start gives the same response at a fraction of the cost.
+request that needs the peer would ask it, find it to be a straggler, and turn to a stand-in in a
+task. Asking the stand-in from the start gives the same response at a fraction of the cost.
 
 A read leaves the peer out. A write is still sent to it, so that the peer has the write as soon as
 it recovers, and can still complete the quorum if a stand-in fails.

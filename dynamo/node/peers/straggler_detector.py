@@ -76,6 +76,7 @@ class StragglerDetector:
     """Finds stragglers on behalf of waiting requests. Times are stopwatch readings.
 
     Attributes:
+        is_hedging: the settings allow hedging.
         probers: send the probes, which other callers can share.
         resumed_s: this node was paused until then, so no earlier time is held against a peer.
         serve_uncommitted_after_s: how long a replica waits for its disk before it serves a write.
@@ -88,6 +89,7 @@ class StragglerDetector:
         self, ctx: NodeContext, view: ClusterView, send: Send, peers: Peers, heartbeats: Heartbeats
     ) -> None:
         self._ctx = ctx
+        self.is_hedging = ctx.config.hedge_delay_s > 0
         self._view = view
         self._send = send
         self._peers = peers
@@ -106,11 +108,6 @@ class StragglerDetector:
         self._witnesses: dict[tuple[Prober, NodeId], Set[NodeId]] = {}  # against each suspect
         self._turn = 0  # rotates through the waiters, whose preference lists supply witnesses
         self._checked_view: object = None
-
-    @property
-    def is_hedging(self) -> bool:
-        """Whether the settings allow hedging."""
-        return self._ctx.config.hedge_delay_s > 0
 
     @property
     def delay_s(self) -> float:

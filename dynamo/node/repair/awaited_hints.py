@@ -116,7 +116,7 @@ class AwaitedHints(Part):
     ) -> bool:
         """See `HintWait.wait`.
 
-        For the traced read of one key, the result of each holder is first appended to `traced`.
+        For a traced read, the result of each holder is first appended to `traced`.
         """
         if self.wait_count >= WAITS_MAX:
             return False
@@ -207,7 +207,8 @@ class AwaitedHints(Part):
         limit_ms = limit.limit_ms if type(limit) is TracedWait else limit
         if limit_ms <= 0 or not (holders := self.find_holders(keys)):
             return False
-        traced = list[AwaitedHint]() if type(limit) is TracedWait else None
+        is_traced = type(limit) is TracedWait or getattr(request, "reports_hint_wait", False)
+        traced = list[AwaitedHint]() if is_traced else None
 
         def resume(missing: Set[bytes]) -> None:
             call = incoming
@@ -217,7 +218,11 @@ class AwaitedHints(Part):
             elif missing:
                 self._ctx.counters.hint_waits_failed += 1
             if traced:
-                call = replace(incoming, respond=partial(_respond_with_trace, traced, incoming))
+                by_key = [
+                    encode_awaited_hints([one for one in traced if key in holders[one.holder]])
+                    for key in keys
+                ]
+                call = replace(call, respond=partial(_respond_with_trace, by_key, call))
             resume_request(request, call, handle, is_in_time=True)
 
         time_left_s = incoming.deadline_s - self._ctx.clock_s()
@@ -238,12 +243,14 @@ def _outcome_of(reply: HintsDelivered | DynamoError | None) -> HintWaitOutcome:
 
 
 def _respond_with_trace(
-    traced: Sequence[AwaitedHint], incoming: IncomingCall, reply: Reply | DynamoError
+    by_key: list[str], incoming: IncomingCall, reply: Reply | DynamoError
 ) -> None:
     if type(reply) is CopyReply:
-        reply = CopyAfterHintWait(reply.data, reply.may_lack, encode_awaited_hints(traced))
+        reply = CopyAfterHintWait(reply.data, reply.may_lack, by_key[0])
     elif type(reply) is LargeCopyReply:
-        reply = LargeCopyAfterHintWait(reply.size_bytes, encode_awaited_hints(traced))
+        reply = LargeCopyAfterHintWait(reply.size_bytes, by_key[0])
+    elif type(reply) is CopiesReply:
+        reply.awaited_hints = by_key
     incoming.respond(reply)
 
 

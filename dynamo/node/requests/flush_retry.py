@@ -17,7 +17,7 @@ from dynamo.errors import AttemptRejected, DynamoError
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
 
 _FIELDS: Final = KeyRequest.__struct_fields__
-_PROGRESS_FIELDS: Final = _FIELDS[_FIELDS.index("on_done") : _FIELDS.index("error")]
+_PROGRESS_FIELDS: Final = (*_FIELDS[_FIELDS.index("on_done") : _FIELDS.index("error")], "attempt")
 
 _OnDone = Callable[[AnyKeyRequest], None]
 

@@ -17,7 +17,8 @@ from dynamo.core.support.error_codes import CLIENT_ERRORS
 from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
 from dynamo.node.requests.key_request import AnyKeyRequest, WriteRequest
-from dynamo.node.requests.phases import HAS_READ, ROUTED, ReadingPhase
+from dynamo.node.requests.phases import HAS_READ, ROUTED
+from dynamo.node.requests.reads.quorum_read import QuorumRead
 from dynamo.node.requests.sources import RequestSource
 from dynamo.node.stats import Stats
 
@@ -62,7 +63,7 @@ class SlowOrFailedRequest(NamedTuple):
 
 
 class RequestObservers:
-    """Records the statistics of key requests, on the fast and the slow path.
+    """Records the statistics of key requests.
 
     Attributes:
         on_notable: called with each slow or failed request, up to `NOTABLE_PER_S_MAX` of either
@@ -186,7 +187,7 @@ class RequestObservers:
                 known = replace(known, forwarded_by=request.forwarded.node)
             is_reading = not isinstance(request, WriteRequest) or (
                 request.steps.reads_first
-                and (request.phase is ROUTED or isinstance(request.phase, ReadingPhase))
+                and (request.phase is ROUTED or isinstance(request.phase, QuorumRead))
             )
             receipt = Receipt(read=known) if is_reading else Receipt(write=known)
         client = request.source.identify() if request.source and request.is_counted else None

@@ -1,29 +1,23 @@
-"""The phases of a key request, each with its own data.
+"""The phases of a key request.
 
-    get                    QUEUED -> ROUTED -> HAS_READ ---------> ENDED
-    put                    QUEUED -> ROUTED -------------> SENT -> ENDED
-    read-modify-write      QUEUED -> ROUTED -> HAS_READ -> SENT -> ENDED
+    get                    QUEUED -> ROUTED -> HAS_READ ----------------> ENDED
+    put                    QUEUED -> ROUTED -------------> QuorumWrite -> ENDED
+    read-modify-write      QUEUED -> ROUTED -> HAS_READ -> QuorumWrite -> ENDED
 
-These are the steps of a batch, which keeps the replies itself. When a key request falls back, the
-slow path continues from its phase. If messages are in flight or replies have arrived, the phase
-carries them: `ForwardedPhase` follows QUEUED, `ReadingPhase` follows ROUTED, and `WritingPhase`
-takes the place of SENT.
-
-Example: a batch has sent a put, and a replica rejects it. The batch hands the replies received so
-far to a `SlowPathWrite`, and sets the phase to `WritingPhase`. The slow path then only waits for
-the quorum, and does not create a second version.
+A request that leaves its batch for a task continues from its phase, so nothing is done twice. If
+the task has to await messages that are in flight, the phase is the operation that has sent them: a
+`QuorumRead`, a `QuorumWrite`, or the `ForwardedPhase` of a write that another node coordinates.
 """
 
 import enum
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 
 from dynamo.core.cluster.preference_list import Route
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.requests.reads.slow_read import SlowPathRead
-from dynamo.node.requests.writes.slow_write import SlowPathWrite
+from dynamo.node.requests.quorum_operation import QuorumOperation
 from dynamo.rpc.messages.replicas import WriteDone
 
 
@@ -33,7 +27,6 @@ class PlainPhase(enum.Enum):
     QUEUED = "this node has not begun to coordinate it; a write may be forwarded"
     ROUTED = "this node coordinates it"
     HAS_READ = "its `state` is what R replicas hold"
-    SENT = "a batch has sent the write, and counts the replies"
     ENDED = "it has its result or its error"
 
 
@@ -41,31 +34,18 @@ class PlainPhase(enum.Enum):
 QUEUED: Final = PlainPhase.QUEUED
 ROUTED: Final = PlainPhase.ROUTED
 HAS_READ: Final = PlainPhase.HAS_READ
-SENT: Final = PlainPhase.SENT
 ENDED: Final = PlainPhase.ENDED
 
 
 class ForwardedPhase(Struct, frozen=True):
-    """A batch has forwarded the write to a primary, and the slow path must handle the reply."""
+    """A batch has forwarded the write to a primary, and a task must handle the reply."""
 
     route: Route
     node: NodeId
     reply: WriteDone | DynamoError
 
 
-class ReadingPhase(Struct, frozen=True):
-    """A read of all replicas is in flight."""
-
-    read: SlowPathRead
-
-
-class WritingPhase(Struct, frozen=True):
-    """The write is in flight, so its change must not be applied again."""
-
-    write: SlowPathWrite
-
-
-Phase = PlainPhase | ForwardedPhase | ReadingPhase | WritingPhase
+Phase = PlainPhase | ForwardedPhase | QuorumOperation[Any]
 
 
 class WriteAttempt(Struct, eq=False):

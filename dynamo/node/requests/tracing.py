@@ -1,9 +1,9 @@
 """Records what happens to a request, to build its request trace (`Receipt`).
 
-Only requests that ask for a receipt are traced, and a traced read queries all replicas. Once the
-result is known, `wait_for_all_answers` waits for the remaining replicas, so that the receipt
-includes every replica except stragglers. Other requests keep only their replies, from which
-`trace_of_replies` builds a less detailed receipt.
+Only requests that ask for a receipt are traced. They take the same steps as any other, except that
+a read asks the remaining replicas as soon as it has its result. `wait_for_all_answers` then waits
+for them, so that the receipt includes every replica except stragglers. Other requests keep only
+their replies, from which `trace_of_replies` builds a less detailed receipt.
 
 Nodes' clocks are never compared. The times in a coordinator's receipt are shifted by the time at
 which the request was forwarded to it, which preserves the order of events.
@@ -35,6 +35,7 @@ from dynamo.core.receipts import (
 from dynamo.errors import CodecError, DynamoError, PeerLost, PeerUnreachable, RequestError
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.rpc.messages.base import Done, Reply
+from dynamo.rpc.messages.replicas import WriteDone
 
 log = logging.getLogger(__name__)
 
@@ -88,10 +89,9 @@ class Trace:
         self._writes.append(recorder)
         return recorder
 
-    def cancel_write(self) -> None:
-        """Drop the record of a write that turns out to send nothing."""
-        if self._writes:
-            self._writes.pop()
+    def cancel_read(self) -> None:
+        """Drop the record of a read that starts over, because a batch cannot carry its key."""
+        self._reads.pop()
 
     def record_bypass(self, node: NodeId, me: NodeId, probed_s: float) -> None:
         """Record that `node` was passed over as coordinator after a probe sent at `probed_s`."""
@@ -115,22 +115,12 @@ class Trace:
         )
 
     def add_forwarded_receipt(
-        self,
-        node: NodeId,
-        me: NodeId,
-        receipt: str,
-        took_s: float,
-        error: DynamoError | None = None,
+        self, node: NodeId, me: NodeId, reply: WriteDone | DynamoError, sent_s: float
     ) -> None:
-        """Record the reply to the last forwarded write, and add its receipt.
-
-        Args:
-            node: the coordinator.
-            me: the node that forwarded the write.
-            receipt: encoded; "" if the coordinator sent none.
-            took_s: the time between forwarding the write and receiving the reply.
-            error: why the write failed, if it did.
-        """
+        """Record the reply to the write that `me` last forwarded to `node`, and add its receipt."""
+        took_s = self._clock_s() - sent_s
+        receipt = reply.receipt
+        error = reply if isinstance(reply, DynamoError) else None
         sent = self._forwards.pop()
         outcome, reason = _forward_outcome(error)
         self._forwards.append(
@@ -290,6 +280,7 @@ class TraceRecorder:
         self._is_hedge = is_hedge
         self._began_s = clock_s()
         self._summary = QuorumTrace(coordinator=me, began_ms=trace.elapsed_ms)
+        self._order: dict[NodeId, int] = {}
         self._replicas: dict[NodeId, _TracedCall] = {}
         self._fetches: dict[NodeId, _TracedCall] = {}
         self._repairs: dict[NodeId, _TracedCall] = {}
@@ -298,10 +289,11 @@ class TraceRecorder:
 
     def reply_trace(self) -> QuorumTrace:
         """Return what has been recorded so far, for the receipt."""
+        nodes = sorted(self._replicas, key=lambda node: self._order.get(node, len(self._order)))
         return replace(
             self._summary,
             took_ms=_ms(self._took_s()),
-            replicas=tuple(note.answer() for note in self._replicas.values()),
+            replicas=tuple(self._replicas[node].answer() for node in nodes),
             repairs=tuple(note.answer() for note in self._repairs.values()),
             hints=tuple(note.answer() for note in self._hints),
             fetches=tuple(note.answer() for note in self._fetches.values()),
@@ -323,8 +315,8 @@ class TraceRecorder:
     def record_route(self, route: Route, needed: int) -> None:
         """Record the key's primaries, those that the route omits, and the size of the quorum."""
         primaries = tuple(route.preference.primaries)
-        contacted = {node for node, _ in route.slots}
-        skipped = tuple(node for node in primaries if node not in contacted)
+        self._order = {node: at for at, (node, _) in enumerate(route.slots)}
+        skipped = tuple(node for node in primaries if node not in self._order)
         self._summary = replace(self._summary, primaries=primaries, skipped=skipped, needed=needed)
 
     def record_quorum_met(self) -> None:
@@ -353,10 +345,14 @@ class TraceRecorder:
         """Record that the request has stopped waiting for a node."""
         self._trace.stragglers.add(node)
 
-    def record_read_answer(self, node: NodeId, clock: bytes) -> None:
-        """Record that a node replied to a read with this clock."""
-        self._replicas[node].set_clock(clock)
-        self._end(self._replicas[node])
+    def record_read_answer(self, node: NodeId, reply: bytes | Reply | DynamoError) -> None:
+        """Record that a node replied to a read with this clock, or failed."""
+        note = self._replicas[node]
+        if isinstance(reply, bytes):
+            note.set_clock(reply)
+        else:
+            note.set_failure(reply)
+        self._end(note)
 
     def record_awaited_hints(self, node: NodeId, encoded: str) -> None:
         """Record the hints that a node waited for before it answered its latest request."""
@@ -371,11 +367,6 @@ class TraceRecorder:
     def record_write_answer(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Record that a node stored the write or rejected it."""
         self._conclude(self._replicas[node], reply)
-
-    def record_read_failure(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        """Record that a read from a node failed."""
-        self._replicas[node].set_failure(reply)
-        self._end(self._replicas[node])
 
     def record_fetch_request(self, node: NodeId) -> None:
         """Record that a node that replied with only its clock was asked for the whole object."""

@@ -37,7 +37,7 @@ last. Between them are two *waits*, in each of which the clock of every node adv
    commit.
 2. Memory. A process with a stale copy in memory has therefore held or requested it since before the
    end of the first round, and so since before its reply in the next round. It sends what it has
-   read to other nodes within S (`slow_write.py`, `slow_read.py`); a large state takes up to S
+   read to other nodes within S (`quorum_write.py`, `quorum_read.py`); a large state takes up to S
    longer (`large_states.py`). By the time the node replies in the middle round, it has sent every
    stale copy that it will ever send.
 3. Network. Every message carries the time at which it was sent. The receiver rejects it once S + H

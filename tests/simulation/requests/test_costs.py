@@ -95,9 +95,9 @@ def _totals(world):
     counts = Counter()
     for machine in _running(world):
         server, (flushes, _, stored_bytes) = machine.node.links.server, machine.engine.commit_counts
-        slow = sum(one.read() for one in machine.node.metrics if "keys_declined" in one.name)
+        tasks = machine.node.coordinator.batcher.tasks_started
         counts.update(requests=server.requests_in, wire_bytes=server.bytes_in + server.bytes_out)
-        counts.update(flushes=flushes, log_bytes=stored_bytes, slow_path=slow)
+        counts.update(flushes=flushes, log_bytes=stored_bytes, tasks=tasks)
     return counts
 
 

@@ -71,7 +71,7 @@ async def put_batch(world, keys, quorum, conflicts=Conflicts.SIBLINGS):
 
 
 def slow_path_count(world):
-    return sum(one.read() for one in world.node("n1").metrics if "keys_declined" in one.name)
+    return world.node("n1").coordinator.batcher.tasks_started
 
 
 @pytest.fixture

@@ -99,7 +99,8 @@ def test_racing_creates_wait_for_their_slow_coordinator():
     in_world(1, OPTIONS, scenario)
 
 
-def test_forwarded_create_waits_for_the_slow_primaries_that_hold_the_key():
+@pytest.mark.parametrize("query", ["", "?sloppy_condition=true"])
+def test_forwarded_create_waits_for_the_slow_primaries_that_hold_the_key(query):
     async def scenario(world):
         (first, *others), (other, _) = await start(world)
         world.crash(first)
@@ -107,9 +108,10 @@ def test_forwarded_create_waits_for_the_slow_primaries_that_hold_the_key():
         await world.start(first)
         await world.wait_until_healthy()
         delay_links(world, first, others, 0.3)
-        path = f"{path_of(KEY)}?sloppy_condition=true"
-        assert (await HttpPorts(world).ask(other, "PUT", path, CREATE, b"v")).status == 412
-        assert world.sum_counters()["reads_rerouted"] == 0
+        reply = await HttpPorts(world).ask(other, "PUT", path_of(KEY) + query, CREATE, b"v")
+        assert reply.status == 412
+        if query:  # a strict read may be repeated, because only primaries can answer it
+            assert world.sum_counters()["reads_rerouted"] == 0
 
     settings = replace(OPTIONS.settings, hinted_handoff=False, anti_entropy=False)
     in_world(1, replace(OPTIONS, settings=settings), scenario)

@@ -14,9 +14,9 @@ from dynamo.core.ids import encode_key
 from dynamo.core.values import Value
 from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.requests.key_request import KeyRequest
-from dynamo.node.requests.reads.slow_read import SlowPathRead
+from dynamo.node.requests.reads.quorum_read import QuorumRead
 from dynamo.node.requests.scope import RequestScope
-from dynamo.node.requests.writes.slow_write import SlowPathWrite
+from dynamo.node.requests.writes.quorum_write import QuorumWrite
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
 
@@ -75,7 +75,7 @@ def test_concurrent_large_requests_succeed_and_release_their_memory(small_queues
             await asyncio.sleep(3)
             assert reserved(world) == 0
             # The garbage collector is disabled, so this finds values held by reference cycles.
-            holders = SlowPathRead | SlowPathWrite | KeyRequest
+            holders = QuorumRead | QuorumWrite | KeyRequest
             assert [type(found) for found in gc.get_objects() if isinstance(found, holders)] == []
 
     in_world(seed, small_queues, scenario)

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.simulation]
 
 
 def declined_count(node):
-    return sum(metric.read() for metric in node.metrics if "keys_declined" in metric.name)
+    return node.coordinator.batcher.tasks_started
 
 
 async def use_up_grace_period(key, for_s=10):

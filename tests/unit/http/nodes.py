@@ -14,7 +14,6 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.core.rebalancing.transitions import with_members
 from dynamo.node.membership import cluster_joiner
 from dynamo.node.node import Node
-from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import ClockRead, WriteRequest
 from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
 from dynamo.storage.disk.lineage import MemoryLineageStore
@@ -130,7 +129,7 @@ def add_members(node, **tokens):
 
 
 class HeldKeyRequests:
-    """Sends these key requests of a node down the slow path, and holds them until the test lets
+    """Runs these key requests of a node in tasks, and holds them until the test lets
     them go.
 
     Attributes:
@@ -145,24 +144,24 @@ class HeldKeyRequests:
         self.let_go, self.keys = asyncio.Event(), []
         self.waiting = self.waiting_max = self.cancelled = 0
         batcher, self._holds = node.coordinator.batcher, holds
-        serve, self._slow_path, batcher._slow_path = batcher._serve, batcher._slow_path, self._held
+        serve, self._run, batcher._run = batcher._serve, batcher._run, self._held
 
-        def fall_back(batch):
+        def serve_or_hold(batch):
             for key_request in filter(holds, batch):
-                batcher._fall_back(key_request, FallbackReason.LATE)
+                batcher._run_in_task(key_request)
             serve([key_request for key_request in batch if not holds(key_request)])
 
-        batcher._serve = fall_back
+        batcher._serve = serve_or_hold
 
     async def _held(self, key_request):
         if not self._holds(key_request):
-            return await self._slow_path(key_request)
+            return await self._run(key_request)
         self.keys.append(key_request.key)
         self.waiting += 1
         self.waiting_max = max(self.waiting, self.waiting_max)
         try:
             await self.let_go.wait()
-            return await self._slow_path(key_request)
+            return await self._run(key_request)
         except asyncio.CancelledError:
             self.cancelled += 1
             raise

@@ -275,9 +275,7 @@ async def test_realistic_requests_use_batched_path():
             await bucket.put("k", b"one", ttl_s=60)
             assert (await bucket.get("k")).value.body == b"one"
         assert await at.status("GET", OBJECT, {**login, "X-Request-Id": "of a proxy"}) == 200
-        stats = json.loads((await at.client.ask("GET", "/stats", ADMIN)).body)
-        assert stats["keys_paged_total"] == 4  # the put reads its key first
-        assert {count for name, count in stats.items() if "keys_declined" in name} == {0}
+        assert at.node.coordinator.batcher.tasks_started == 0
 
 
 async def test_rate_limited_user_gets_429_without_affecting_others():

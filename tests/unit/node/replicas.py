@@ -2,23 +2,30 @@
 
 import asyncio
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import asdict
 
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.ring import PreferenceList, Route, Slot
-from dynamo.core.ids import Address, NodeId
+from dynamo.core.cluster.route_rules import QuorumRules
+from dynamo.core.ids import Address, Key, NodeId
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.calls import fan_out
 from dynamo.node.deadlines import Deadlines
 from dynamo.node.extensions.updates.hooks import WriteRefusalHooks
 from dynamo.node.pacing import Pacer
+from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.peers.senders import Senders
 from dynamo.node.peers.straggler_detector import StragglerVerdict
-from dynamo.node.requests.reads.slow_read import SlowPathRead
-from dynamo.node.requests.writes.slow_write import SlowPathWrite
+from dynamo.node.requests.key_request import KeyRequest
+from dynamo.node.requests.phases import WriteAttempt
+from dynamo.node.requests.reads.quorum_read import QuorumRead, ReadServices
+from dynamo.node.requests.writes.quorum_write import QuorumWrite, WriteServices
+from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
 from tests.unit.node.contexts import node_context
@@ -97,6 +104,22 @@ class FixedStragglers:
         await fan_out(self._send, [*requests.items()], timeout_s, is_enough)
 
 
+class ImmediateOutbox(ReplicaPutBatcher):
+    def flush_soon(self):
+        self.flush()
+
+
+class DrivenWrite(QuorumWrite):
+    def send(self, state, *, stored_by, stamp=b""):
+        """Start the write as `Writer` does. A `stored_by` other than None is the coordinator."""
+        self.state = state
+        self.stamp = stamp
+        if stored_by is not None:
+            self.ctx = replace(self.ctx, me=stored_by)
+        self.start(is_stored_here=stored_by is not None)
+        self.services.outbox.flush()
+
+
 @dataclass
 class Replicas:
     """Replaces the peers and this node's own replica.
@@ -106,6 +129,7 @@ class Replicas:
     """
 
     asked: list[tuple[NodeId, Request, OnReply]] = field(default_factory=list)
+    _me: NodeId = N1
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def send(
@@ -130,16 +154,37 @@ class Replicas:
 
     @property
     def senders(self):
-        return Senders(self.send, self.send, None, FixedStragglers(self.send))
+        outbox = ImmediateOutbox(self._me, self.send, state_bytes_max=2**20)
+        return Senders(self.send, outbox, None, FixedStragglers(self.send))
 
-    def read(self, ctx, *arguments, **options):
+    def read(self, ctx, key, way, quorum, trace_recorder=None):
         """A read that sends its requests here."""
-        return SlowPathRead(ctx, TIME, self.senders, *arguments, **options)
+        return QuorumRead(
+            ctx,
+            key,
+            way,
+            EMPTY,
+            recorder=trace_recorder,
+            services=ReadServices(TIME, self.senders),
+            request=KeyRequest(None, None, Key(b"default", b"b", key), key, 0.0, read=quorum),
+            quorum=quorum,
+        )
 
-    def write(self, me, *arguments, **options):
-        """A write that sends its requests here."""
+    def write(
+        self, me, key, way, quorum, stand_ins, check_free_space, replaces_until_s, recorder=None
+    ):
+        """A write that sends its requests here. Begin it with `send`."""
+        self._me = me
+        senders = self.senders
         hooks = WriteRefusalHooks(None, None, None)
-        return SlowPathWrite(self.context(me), self.send, hooks, *arguments, **options)
+        services = WriteServices(
+            senders.outbox, senders.stragglers, hooks, stand_ins, check_free_space
+        )
+        writer = SimpleNamespace(rules=QuorumRules(), _ctx=self.context(me), _services=services)
+        attempt = WriteAttempt(sends_until_s=replaces_until_s)
+        request = SimpleNamespace(encoded=key, write=quorum, attempt=attempt)
+        write = Writer.new_write(writer, request, way)
+        return DrivenWrite(**asdict(write) | {"request": None, "recorder": recorder})
 
     async def until(self, names: list[NodeId]) -> None:
         """Wait until exactly these nodes have unanswered requests."""

@@ -11,7 +11,6 @@ from dynamo.api import keys
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import Bucket, Key, generation_tag
-from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
 from dynamo.errors import NotReady, OutcomeUnknown, QuorumError
 from dynamo.node.extensions.transactions import requests
@@ -20,6 +19,7 @@ from dynamo.resp import plans
 from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.replay import EDGES, differences
 from tests.search import SEARCH, sized
+from tests.support.batches import count_requests_without_tasks
 from tests.support.redis_client import HeldUpdates, encode_command, fail_updates, front_end
 from tests.unit.http.nodes import BUCKET_TYPES, HeldReads, until
 
@@ -191,6 +191,8 @@ async def test_command_on_independent_keys_has_bounded_concurrency():
 
 async def test_pipelined_reads_are_batched_and_see_earlier_writes():
     async with front_end() as at:
+        batcher = at.node.coordinator.batcher
+        count_requests_without_tasks(batcher)
         for name, value in zip("abc", "123", strict=True):
             await at.client.ask("SET", name, value)
         replies = await at.client.pipeline(
@@ -198,7 +200,7 @@ async def test_pipelined_reads_are_batched_and_see_earlier_writes():
         )
         assert replies == [b"1", b"2", b"3", None, "OK", b"4"]
         # `a` has just been written, so the three keys after it are read again.
-        assert values_by_name(at.node.metrics)["keys_paged_total"] == 3 + 4 + 3 + 2
+        assert batcher.without_task_count == 3 + 4 + 3 + 2
 
 
 async def test_overloaded_node_rejects_key_commands():
@@ -219,7 +221,7 @@ async def test_commands_not_started_before_timeout_are_rejected(monkeypatch):
             request.error = OutcomeUnknown("no answer")
 
         held = HeldUpdates(at)
-        held._slow_path = hang
+        held._run = hang
         held.let_go.set()
         replies = await at.client.pipeline(*[("SET", "a", 1)] * 3)  # these share no write
         assert [reply.code for reply in replies] == ["ERR", "TRYAGAIN", "TRYAGAIN"]

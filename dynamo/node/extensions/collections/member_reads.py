@@ -43,7 +43,6 @@ from dynamo.node.extensions.collections.workspaces import (
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
-from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.rpc.messages.members import MembersSelected, SelectMembers
 from dynamo.storage.steps import PageMiss
@@ -145,30 +144,28 @@ class CollectionMemberReader(Part):
     def handlers(self) -> Handlers:
         return {SelectMembers: self._select}
 
-    def answer_now(self, key_request: AnyKeyRequest) -> FallbackReason | None:
+    def answer_now(self, key_request: AnyKeyRequest) -> bool:
         """Read a large collection's requested members into `query_results`, without waiting.
 
-        Returns None if that worked or was not needed. Otherwise it returns the reason for the slow
-        path, which calls `answer`.
+        Returns False if a task must call `answer` instead.
         """
         state = key_request.state
         if key_request.queries is None or not has_chunked_or_large_value(state, COSTLY_BYTES_MIN):
-            return None
+            return True
         steps = member_decoding_steps(state)
         if steps and not self._ctx.work_budget.try_pay(steps):
-            return FallbackReason.LARGE
+            return False
         if root_chunk_ids_in_siblings(state):
             key = key_request.encoded
             queries = key_request.queries
             now_ms = self._time.synchronised_now_ms
-            # Ignore errors here: the slow path (`answer`) repeats the read and handles them.
+            # Ignore errors here: `answer` repeats the read and handles them.
             with suppress(DynamoError, PageMiss):
                 key_request.query_results = self._steps.run_without_restart(
                     partial(self._at_once, key, state, queries, now_ms, key_request)
                 )
-            if key_request.query_results is None:
-                return FallbackReason.CHUNKS
-        return None
+            return key_request.query_results is not None
+        return True
 
     async def answer(self, key_request: AnyKeyRequest) -> None:
         """Read a large collection's requested members into `query_results`, waiting as needed.

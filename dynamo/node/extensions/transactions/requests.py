@@ -28,7 +28,7 @@ PAUSE_S_MIN: Final = 0.01
 PAUSE_S_MAX: Final = 0.25
 
 _YIELD_S_MAX: Final = 0.2  # it holds locks, so it waits only briefly for other computations
-_SLOW_READS_MAX: Final = 16  # reads on the slow path may be large
+_SLOW_READS_MAX: Final = 16  # reads in tasks may be large
 _REQUEST_STEPS: Final = 32  # the `WorkBudget` cost of starting one request
 
 

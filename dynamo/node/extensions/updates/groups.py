@@ -175,6 +175,7 @@ class UpdateGrouper:
         return (
             request.mode is _ORDERED
             and not (request.is_alone or (is_begun and request.on_done is None))
+            and request.trace is None
             and not (request.session or request.known or update.context or update.is_atomic)
             and not (sender and (sender.is_relay or sender.message.epoch != view.ring.epoch))
             and can_be_grouped(update.operations)

@@ -26,7 +26,8 @@ from dynamo.node.extensions.paxos.terms import Term, TermRegistry
 from dynamo.node.extensions.updates.lock_guard import KeyLocked
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.requests.phases import QUEUED, ReadingPhase
+from dynamo.node.requests.phases import QUEUED
+from dynamo.node.requests.reads.quorum_read import QuorumRead
 
 PAUSE_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.2
@@ -197,8 +198,8 @@ async def reset_for_retry(
     """
     if request.attempt.term is not None:
         request.attempt.term.record_update_ended(request.encoded)
-    if isinstance(request.phase, ReadingPhase):  # nothing will await the batch's read
-        request.phase.read.done.cancel()
+    if isinstance(request.phase, QuorumRead):  # nothing will await the batch's read
+        request.phase.abandon()
     request.phase = QUEUED
     request.state = EMPTY
     request.attempt = UpdateAttempt(

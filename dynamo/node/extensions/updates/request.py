@@ -62,7 +62,7 @@ class UpdateAttempt(WriteAttempt):
     round_trip_s: float = 0.0
     replicated_version: tuple[bytes, DottedVersionVector] | None = None
 
-    # Set when the update is applied, before the phase becomes SENT or `WritingPhase`.
+    # Set when the update is applied, before the phase becomes a `QuorumWrite`.
     is_read_timed: bool = False
     is_settled: bool = False
     pauses_left: int = 4

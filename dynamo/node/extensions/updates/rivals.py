@@ -170,7 +170,7 @@ class RivalCoordinators(Part):
             raise BallotTooLow(_CONTESTED)
 
     def is_uncontested(self, request: AnyUpdateRequest) -> bool:
-        """Whether a write can skip `claim_during_read`, and so stay on the fast path."""
+        """Whether a write can skip `claim_during_read`, and so stay in its batch."""
         return self._granted_claims(request.encoded) is _NO_CLAIMS and not self.rivals_of(request)
 
     def _defers_to_rivals(self, request: AnyUpdateRequest) -> bool:

@@ -1,4 +1,4 @@
-"""Stores and sends an update on the slow path, with retries for large collections and full disks.
+"""Stores and sends an update in its task, with retries for large collections and full disks.
 
 A put needs no retry for chunks. It keeps or drops the large collections in the local copy and never
 adds one, so it reads no chunk (`KeyChunks.plan_batch_for_roots`).
@@ -44,7 +44,7 @@ from dynamo.node.extensions.space.quorum_space import QuorumDiskSpaceChecker
 from dynamo.node.extensions.space.settled_keys import SettledKeyChecker
 from dynamo.node.extensions.updates.paxos_steps import would_restamp
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
-from dynamo.node.requests.phases import WritingPhase
+from dynamo.node.requests.writes.quorum_write import QuorumWrite
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.space import SpaceForKey
 from dynamo.storage.steps import PageMiss
@@ -96,7 +96,7 @@ class UpdateWriter:
         """Apply and send an update, unless its batch already has, and wait for its quorum."""
         attempt = request.attempt
         is_detached = False
-        while not isinstance(request.phase, WritingPhase):
+        while not isinstance(request.phase, QuorumWrite):
             until_s = min(request.deadline_s, attempt.sends_until_s)
             if root_chunk_ids_in_siblings(request.state):
                 await self._copy_chunks_to_new_replicas(request, until_s)
@@ -230,7 +230,7 @@ class UpdateWriter:
             if self._ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
                 raise
         try:
-            writer.start(request, writer.new_write(request, writer.route_of(request)), None)
+            writer.send_again(request)
             await writer.wait_for_quorum(request)
         except DynamoError as error:
             error.definite &= was_definite
@@ -271,8 +271,7 @@ class UpdateWriter:
             raise DeadlineExceeded(definite=True)
         attempt.written = encode_siblings(found)
         attempt.minted_by = None
-        write = self._writer.new_write(request, self._writer.route_of(request))
-        self._writer.start(request, write, None)
+        self._writer.send_again(request)
         await self._wait_for_quorum(request)
         attempt.replicated_version = attempt.stamp, found.clock()
 

@@ -14,15 +14,12 @@ from functools import partial
 from typing import TypeGuard
 
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.versioning.siblings import Siblings
-from dynamo.errors import DynamoError, QuorumError
+from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.reads.latencies import PeerLatencies
-from dynamo.node.requests.reads.slow_read import SlowPathRead
+from dynamo.node.requests.reads.quorum_read import ReadServices, read_for_repair
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGets
 
@@ -45,14 +42,12 @@ class BackgroundReadRepair:
         self,
         ctx: NodeContext,
         view: ClusterView,
-        time: ClusterTime,
-        senders: Senders,
+        services: ReadServices,
         latencies: PeerLatencies,
     ) -> None:
         self._ctx = ctx
         self._view = view
-        self._time = time
-        self._senders = senders
+        self._services = services
         self._latencies = latencies
         self._open: dict[NodeId, _Expected] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -80,7 +75,7 @@ class BackgroundReadRepair:
         expected = self._open.pop(node)
         request = ReplicaGets(list(expected), [True] * len(expected), ANY_EPOCH)
         compare = partial(self._compare, expected, ctx.stopwatch_s())
-        self._senders.send(node, request, ctx.config.replica_timeout_s, compare)
+        self._services.senders.send(node, request, ctx.config.replica_timeout_s, compare)
 
     def _compare(
         self, expected: _Expected, sent_s: float, node: NodeId, reply: Reply | DynamoError
@@ -99,14 +94,9 @@ class BackgroundReadRepair:
 
     def _repair(self, key: bytes, n: int) -> None:
         route = self._view.route(key, n, sloppy=False)
-        try:
-            quorum = ReadQuorum(n=n, r=min(len(route.slots), n))
-            read = SlowPathRead(self._ctx, self._time, self._senders, key, route, quorum)
-        except QuorumError:  # the primaries have gone or changed since
-            return
         self._keys_in_repair.add(key)
+        read = read_for_repair(self._ctx, self._services, key, route, n)
         read.done.add_done_callback(partial(self._on_repair_done, key))
-        read.start()
 
     def _on_repair_done(self, key: bytes, done: asyncio.Future[Siblings]) -> None:
         self._keys_in_repair.discard(key)

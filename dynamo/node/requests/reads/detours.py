@@ -14,7 +14,7 @@ from dynamo.errors import Overloaded, UnknownEpoch
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.key_request import AnyKeyRequest
-from dynamo.node.requests.reads.slow_read import SlowPathRead
+from dynamo.node.requests.reads.quorum_read import QuorumRead
 
 
 class Rerouted(Exception):
@@ -48,11 +48,11 @@ class ReadRouter:
             return self._request.route_around(self._detector.silent_peers, route, quorum)
         return route
 
-    def reroute_if_stalled(self, read: SlowPathRead) -> bool:
+    def reroute_if_stalled(self, read: QuorumRead) -> bool:
         """End an attempt with `Rerouted` if possible. Returns whether it is still waiting."""
         self._detector.watcher.wake_on(read)
         read.poll_primaries()
-        if read.done.done():
+        if read.is_over:
             return False
         request = self._request
         quorum = self._request.read
@@ -84,7 +84,7 @@ class ReadRouter:
         if request.trace is not None:
             request.trace.record_reroute(stragglers)
         self._detour = Route(preference.sloppy_slots_among(usable), preference, read.route.epoch)
-        read.done.set_exception(Rerouted())
+        read.end(Rerouted())
         return False
 
     def _meet_quorum(self, nodes: set[NodeId], preference: PreferenceList) -> bool:
@@ -92,7 +92,7 @@ class ReadRouter:
         tally = preference.new_read_tally(self._request.read, slots)
         return tally.verdict is not QuorumVerdict.LOST
 
-    def exclude_failed_nodes(self, read: SlowPathRead) -> bool:
+    def exclude_failed_nodes(self, read: QuorumRead) -> bool:
         """After an attempt has missed its quorum, return whether stand-ins should be tried.
 
         An overloaded primary is not replaced, so that a busy cluster returns no stale values.

@@ -44,7 +44,7 @@ class Linearizer(Protocol[_Request_contra, _Read_contra]):
         """
 
     async def is_final(self, request: _Request_contra, read: _Read_contra, /) -> bool:
-        """Whether the state that a read has found on the slow path may be returned."""
+        """Whether the state that a read has found in a task may be returned."""
 
     async def read_in_order(self, request: _Request_contra, /) -> None:
         """Read through the key's coordinator into `query_results`, or raise a `DynamoError`."""

@@ -8,7 +8,8 @@ from bisect import bisect_left, insort
 from collections import defaultdict, deque
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from dynamo.core.cluster.preference_list import Route
 from dynamo.core.cluster.route_rules import COMPLETE, QuorumRule
@@ -35,20 +36,19 @@ NEWCOMER_FACTOR = 2
 CHOICES_MAX = 4096
 
 
-class ReplicaChoice(NamedTuple):
+class ReplicaChoice(Struct, frozen=True):
     """The primaries of a key, quickest first.
 
     Attributes:
-        source: is asked for the object; this node if it is a primary.
-        clock_replicas: are asked only for their vector clocks of the key.
+        nodes: meet the quorum. The first is asked for the object; it is this node if possible.
         spares: are not needed for the quorum.
-        bits: each primary's bit in the masks that the read's rule judges.
+        bits: each primary's bit in the masks that `rule` judges.
     """
 
-    source: NodeId
-    clock_replicas: list[NodeId]
+    nodes: tuple[NodeId, ...]
     spares: list[NodeId]
     bits: dict[NodeId, int]
+    rule: QuorumRule
 
 
 class _PeerLatency:
@@ -116,7 +116,7 @@ class PeerLatencies:
         choice = None
         if rule(mask) is COMPLETE and chosen[0] not in newcomers:
             spares = [node for node in ranked if node not in chosen]
-            choice = ReplicaChoice(chosen[0], chosen[1:], spares, bits)
+            choice = ReplicaChoice(tuple(chosen), spares, bits, rule)
         self._choices[name] = choice
         return choice
 

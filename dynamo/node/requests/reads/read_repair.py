@@ -30,7 +30,7 @@ def repair_primaries(
     slots: Sequence[Slot],
     clocks: Mapping[NodeId, bytes],
     trace_recorder: TraceRecorder | None,
-    read_again: Callable[[], None],
+    read_again: Callable[[], object],
 ) -> None:
     """Send the merged state of a key to each primary that answered with a different state.
 
@@ -73,7 +73,7 @@ def repair_primaries(
 def _end_repair(
     link: MeasuredLink,
     key: bytes,
-    read_again: Callable[[], None],
+    read_again: Callable[[], object],
     on_reply: OnReply[Done],
     node: NodeId,
     reply: Done | DynamoError,

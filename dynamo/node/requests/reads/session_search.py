@@ -29,7 +29,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.peers.senders import Senders
 from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.reads.slow_read import SlowPathRead
+from dynamo.node.requests.reads.quorum_read import QuorumRead
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.replicas import MISSING, ClocksReply, FindCopies, ReplicaGet
 
@@ -116,7 +116,7 @@ class SessionSearch(Part):
         state: Siblings,
         holders: int,
         until_s: float,
-        rerouted: Sequence[SlowPathRead] = (),
+        rerouted: Sequence[QuorumRead] = (),
     ) -> Siblings:
         """Add the writes that the session has seen to a read's result, and update the session.
 
@@ -159,7 +159,7 @@ class SessionSearch(Part):
         known: Siblings,
         until_s: float,
         abroad: Abroad,
-        rerouted: Sequence[SlowPathRead] = (),
+        rerouted: Sequence[QuorumRead] = (),
     ) -> Siblings:
         self._searches += 1
         search = _Search(self._senders, key, entry, known)
@@ -219,7 +219,7 @@ class _Search:
             await asyncio.sleep(PAUSE_S if self.silent else 0)
 
     async def run_in_parallel(
-        self, at_home: Awaitable[None], abroad: Abroad, rerouted: Sequence[SlowPathRead]
+        self, at_home: Awaitable[None], abroad: Abroad, rerouted: Sequence[QuorumRead]
     ) -> None:
         """Run the local search `at_home`, search the other regions, and merge late replies.
 

@@ -16,15 +16,15 @@ from dynamo.core.quorums.quorum import majority
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.key_request import AnyWriteRequest
-from dynamo.node.requests.phases import WriteAttempt, WritingPhase
+from dynamo.node.requests.phases import WriteAttempt
+from dynamo.node.requests.writes.quorum_write import QuorumWrite
 from dynamo.node.requests.writes.writer import Writer
 
 
 def mark_if_cut_off(ctx: NodeContext, writer: Writer, request: AnyWriteRequest, dot: Dot) -> None:
     """Mark the overwrite with this dot, whose write has ended, unless most primaries have it."""
-    if not isinstance(request.phase, WritingPhase):
+    if not isinstance(write := request.phase, QuorumWrite):
         return
-    write = request.phase.write
     for primaries in write.route.preference.replica_sets:
         if len(write.stored_by.intersection(primaries)) >= majority(len(primaries)):
             return
@@ -51,5 +51,5 @@ def send_mark(
 async def _send(ctx: NodeContext, writer: Writer, request: AnyWriteRequest) -> None:
     if ctx.loop.time() < request.deadline_s:
         with suppress(DynamoError):  # the nodes that have stored it pass it on
-            writer.start(request, writer.new_write(request, writer.route_of(request)), None)
+            writer.send_again(request)
             await writer.wait_for_quorum(request)

@@ -73,8 +73,30 @@ class ForwardedWriteHandler(Part):
         request.is_counted = False
         if message.waited_ms > 0:
             request.first_step_began_s = self._ctx.stopwatch_s() - message.waited_ms / 1000
-        request.begin(partial(self._respond, steps, incoming))
+        respond = self._respond if request.trace is None else self._respond_with_receipt
+        request.begin(partial(respond, steps, incoming))
         self.in_flight += 1
+
+    def _respond_with_receipt(
+        self, steps: AnyWriteSteps, incoming: IncomingCall, request: AnyKeyRequest
+    ) -> None:
+        """Respond once the slower replicas have added their replies to the trace.
+
+        The wait takes at most half of the remaining time. If the forwarding peer timed out, it
+        would report an unknown outcome for a write that was stored.
+        """
+
+        async def respond(trace: Trace) -> None:
+            try:
+                await trace.wait_for_all_answers((self._ctx.loop.time() + request.deadline_s) / 2)
+            finally:
+                self._respond(steps, incoming, request)
+
+        assert request.trace is not None
+        try:
+            self._ctx.tasks.spawn(respond(request.trace), "complete a request trace")
+        except Overloaded:
+            self._respond(steps, incoming, request)
 
     def _respond(
         self, steps: AnyWriteSteps, incoming: IncomingCall, request: AnyKeyRequest

@@ -1,7 +1,7 @@
 """Forwards writes to a primary of their key, which coordinates them.
 
 The new version then continues from the primary's copy. Any other coordinator would add an actor to
-the key's clock. A batch makes the first attempt. If that fails, the slow path continues with the
+the key's clock. A batch makes the first attempt. If that fails, a task continues with the
 reply, and does not send the write again. `coordinator_selector.py` chooses among the primaries.
 """
 
@@ -33,8 +33,7 @@ from dynamo.node.calls import call
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
-from dynamo.node.requests.fallbacks import FallbackReason
-from dynamo.node.requests.key_request import Accept, AnyWriteRequest, FallBack
+from dynamo.node.requests.key_request import AnyWriteRequest, Finish, RunInTask
 from dynamo.node.requests.phases import QUEUED, ForwardedPhase
 from dynamo.node.requests.writes.coordinator_selector import CoordinatorSelector
 from dynamo.process.ticks import FREEZE_S_MIN
@@ -54,14 +53,14 @@ class WriteForwarder:
         ctx: NodeContext,
         view: ClusterView,
         senders: Senders,
-        accept: Accept,
-        fall_back: FallBack,
+        finish: Finish,
+        run_in_task: RunInTask,
     ) -> None:
         self._ctx = ctx
         self._view = view
         self._senders = senders
-        self._accept = accept
-        self._fall_back = fall_back
+        self._finish = finish
+        self._run_in_task = run_in_task
         self._selector = CoordinatorSelector(ctx, view, senders)
 
     def begin(self, request: AnyWriteRequest, route: Route, nodes: list[NodeId]) -> None:
@@ -71,15 +70,15 @@ class WriteForwarder:
     def _send(self, request: AnyWriteRequest, route: Route, node: NodeId | None) -> None:
         ctx = self._ctx
         remaining_s = request.deadline_s - ctx.loop.time()
-        # After a freeze, the slow path gives `api/freezes.py` time to cancel the write.
+        # After a freeze, a task gives `api/freezes.py` time to cancel the write.
         is_old = ctx.stopwatch_s() - request.began_s > FREEZE_S_MIN
         if node is None or remaining_s <= 0 or request.on_done is None or is_old:
-            self._fall_back(request, FallbackReason.LATE)
+            self._run_in_task(request)
             return
         try:
             message = self._build_message(request, node, route.epoch)
-        except DynamoError:  # the slow path raises this error again
-            self._fall_back(request, FallbackReason.FAILED)
+        except DynamoError:  # a task raises this error again
+            self._run_in_task(request)
             return
         on_answer = partial(self._on_answer, request, route, ctx.stopwatch_s())
         if request.steps.is_repeatable(request):
@@ -123,18 +122,20 @@ class WriteForwarder:
         node: NodeId,
         reply: WriteDone | DynamoError,
     ) -> None:
+        if request.trace is not None:
+            request.trace.add_forwarded_receipt(node, self._ctx.me, reply, sent_s)
         if not isinstance(reply, DynamoError):
             self._selector.record_reply(node, sent_s)
             with suppress(OutcomeUnknown):
                 request.acks = min(max(reply.acks, 0), N_MAX)
                 if request.steps.apply_forwarded_reply(request, node, reply):
-                    self._accept([request])
+                    self._finish([request])
                     return
-        # If the write was certainly not sent, the slow path sends it, waiting for a connection.
-        # Otherwise the slow path continues with this reply.
+        # If the write was certainly not sent, a task sends it, waiting for a connection.
+        # Otherwise a task continues with this reply.
         if not (isinstance(reply, PeerError) and reply.definite):
             request.phase = ForwardedPhase(route, node, reply)
-        self._fall_back(request, FallbackReason.FAILED)
+        self._run_in_task(request)
 
     def route_to_forward(self, request: AnyWriteRequest) -> Route | None:
         """The route for forwarding a write; None if this node coordinates the write itself."""
@@ -264,10 +265,7 @@ class WriteForwarder:
             except DynamoError as error:
                 reply = error.with_traceback(None)
             if request.trace is not None:
-                failure = reply if isinstance(reply, DynamoError) else None
-                request.trace.add_forwarded_receipt(
-                    node, ctx.me, reply.receipt, ctx.stopwatch_s() - sent_s, failure
-                )
+                request.trace.add_forwarded_receipt(node, ctx.me, reply, sent_s)
         if not isinstance(reply, DynamoError):
             request.acks = min(max(reply.acks, 0), N_MAX)
             request.steps.apply_forwarded_reply(request, node, reply)

@@ -1,4 +1,4 @@
-"""The interface through which a slow-path write consults the extensions."""
+"""The interface through which a write consults the extensions."""
 
 from typing import Protocol
 

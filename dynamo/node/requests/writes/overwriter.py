@@ -36,7 +36,8 @@ class Overwriter:
 
     def read_first(self, request: AnyKeyRequest) -> None:
         """The `start_function` of a `PutRequest` whose key has not been read yet."""
-        quorum = request.write
+        put = cast("PutRequest[Any]", request)
+        quorum = put.write
         r = majority(quorum.n)
         if quorum.awaited_acks + r <= quorum.n:  # a majority could miss a write with this quorum
             reachable = len(self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy).slots)
@@ -52,7 +53,7 @@ class Overwriter:
             is_counted=False,
             witnesses=min(quorum.required_acks, r),
             first_step_began_s=request.first_step_began_s,
-            on_done=partial(self._begin_put, cast("PutRequest[Any]", request)),
+            on_done=partial(self._begin_put, put),
         )
         self._begin(reading)
 

@@ -17,6 +17,7 @@ from dynamo.errors import PeerLost
 from dynamo.node.requests.key_request import KeyRequest
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.reads.latencies import SAMPLES, PeerLatencies
+from dynamo.node.requests.reads.quorum_read import ReadServices
 from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.rpc.messages.replicas import MISSING, CopiesReply, CopyReply, ReplicaGets
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, TIME, Replicas, route
@@ -34,7 +35,7 @@ HELD = [
 
 
 def begun(replicas, way, quorum):
-    """The future of a key request whose batch has begun to read it; None if the batch falls back at
+    """The future of a key request whose batch has begun to read it; None if it needs a task at
     once.
     """
     view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way, reachable=set(), lagging=set())
@@ -42,25 +43,23 @@ def begun(replicas, way, quorum):
     ctx = replicas.context(N5, read_repair=False, stopwatch_s=lambda: 0.0)
     done, tasks = ctx.loop.create_future(), []
 
-    async def slow_path(key_request):
+    async def read_in_task(key_request):
         reader = Reader(
             ctx, view, TIME, replicas.senders, None, None, SimpleNamespace(by_holder={})
         )
         await reader.read(key_request, key_request.deadline_s)
         return key_request.state
 
-    def fall_back(key_request, _why):
-        tasks.append(asyncio.ensure_future(slow_path(key_request)))
+    def run_in_task(key_request):
+        tasks.append(asyncio.ensure_future(read_in_task(key_request)))
         tasks[0].add_done_callback(done.set_result)
 
     batches = ReadBatches(
         ctx,
         view,
-        TIME,
         nothing,
-        replicas.senders,
+        ReadServices(TIME, replicas.senders, run_in_task),
         lambda key_requests: done.set_result(key_requests[0].state),
-        fall_back,
     )
     key = Key(b"default", b"bucket", b"key")
     batches.begin([KeyRequest(None, None, key, b"key", ctx.loop.time() + 9, read=quorum)])
@@ -95,7 +94,7 @@ async def check_ends_alike(way, quorum):
         few, every = Replicas(), Replicas()
         hedged = begun(few, way, quorum)
         of_all = every.read(every.context(N5, read_repair=False), b"key", way, quorum)
-        of_all.start()
+        of_all.start(0.0)
         assert await outcome(few, hedged, held) == await outcome(every, of_all.done, held), held
 
 
@@ -146,7 +145,7 @@ def test_no_replicas_are_chosen_if_too_few_are_reachable(slots):
 
 def test_departing_replica_reads_local_copy_without_counting_it():
     choice = choose(PeerLatencies(N1, lambda _: ""), route((), new=(N4, N2, N3)))
-    assert choice[:3] == (N1, [N2, N3], [N4])
+    assert (choice.nodes, choice.spares) == ((N1, N2, N3), [N4])
 
 
 def test_read_during_rebalance_avoids_slow_peer():
@@ -154,11 +153,11 @@ def test_read_during_rebalance_avoids_slow_peer():
     latencies.record_answer(N3, 0.002)
     latencies.record_answer(N4, 0.002)
     latencies.record_overdue(N2)
-    assert choose(latencies, moving).clock_replicas == [N3, N4]
+    assert choose(latencies, moving).nodes[1:] == (N3, N4)
     latencies.record_answer(N2, 0.003, was_overdue=True)
-    assert choose(latencies, moving).clock_replicas == [N2]
+    assert choose(latencies, moving).nodes[1:] == (N2,)
     latencies.record_answer(N2, 0.005)
-    assert choose(latencies, moving).clock_replicas == [N3, N4]
+    assert choose(latencies, moving).nodes[1:] == (N3, N4)
 
 
 @pytest.mark.parametrize(
@@ -199,13 +198,14 @@ def test_remote_zone_is_chosen_only_if_faster_or_local_peer_is_overdue():
     latencies = PeerLatencies(N3, {N1: "far", N2: "near", N3: "near"}.get)
     latencies.record_answer(N1, 0.002)
     latencies.record_answer(N2, 0.003)
-    assert choose(latencies)[:3] == (N3, [N2], [N1])
+    choice = choose(latencies)
+    assert (choice.nodes, choice.spares) == ((N3, N2), [N1])
     latencies.record_overdue(N2)
-    assert choose(latencies).clock_replicas == [N1]
+    assert choose(latencies).nodes[1:] == (N1,)
     latencies.record_answer(N2, 0.003, was_overdue=True)
-    assert choose(latencies).clock_replicas == [N2]
+    assert choose(latencies).nodes[1:] == (N2,)
     latencies.record_answer(N2, 0.005)
-    assert choose(latencies).clock_replicas == [N1]
+    assert choose(latencies).nodes[1:] == (N1,)
 
 
 def test_p95_ignores_rare_and_old_delays():

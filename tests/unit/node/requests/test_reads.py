@@ -11,7 +11,7 @@ from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, PeerLost
-from dynamo.node.requests.reads.slow_read import CopyRemoved, SlowPathRead
+from dynamo.node.requests.reads.quorum_read import CopyRemoved, QuorumRead
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet, ReplicaPut
@@ -33,7 +33,7 @@ def _read(
     counters: Counters | None = None,
     repair_for_s: float | None = 10.0,
     **quorum: int | bool,
-) -> SlowPathRead:
+) -> QuorumRead:
     needed = ReadQuorum(n=3, **{"r": 2, **quorum})  # type: ignore[arg-type]
     ctx = replicas.context(
         me,
@@ -54,7 +54,7 @@ def _version(state: Siblings) -> CopyReply:
 
 async def test_read_requests_local_object_and_remote_versions() -> None:
     replicas = Replicas()
-    _read(replicas, me=N2).start()
+    _read(replicas, me=N2).start(0.0)
     assert [
         (node, request.version_only)
         for node, request, _ in replicas.asked
@@ -64,14 +64,14 @@ async def test_read_requests_local_object_and_remote_versions() -> None:
 
 async def test_stand_in_is_queried_for_hint_of_primary() -> None:
     replicas = Replicas()
-    _read(replicas, (Slot(N1), Slot(N4, N2))).start()
+    _read(replicas, (Slot(N1), Slot(N4, N2))).start(0.0)
     assert replicas.request_to(N4) == ReplicaGet(b"key", "n2", version_only=True)
 
 
 async def test_equal_versions_need_no_fetch_or_repair() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(NEW))
     assert not read.done.done()
     replicas.answer(N2, _version(NEW))
@@ -83,7 +83,7 @@ async def test_equal_versions_need_no_fetch_or_repair() -> None:
 async def test_missing_key_reads_as_empty() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, CopyReply(MISSING))
     replicas.answer(N2, CopyReply(MISSING))
     assert (await read.done).is_empty
@@ -92,7 +92,7 @@ async def test_missing_key_reads_as_empty() -> None:
 async def test_newer_remote_version_is_fetched_before_responding() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(OLD))
     replicas.answer(N2, _version(NEW))
     assert not read.done.done()
@@ -104,7 +104,7 @@ async def test_newer_remote_version_is_fetched_before_responding() -> None:
 async def test_conflicting_values_of_replicas_are_merged() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, _version(SIBLING))
     replicas.answer(N2, _whole(SIBLING))
@@ -115,7 +115,7 @@ async def test_conflicting_values_of_replicas_are_merged() -> None:
 async def test_older_remote_version_is_not_fetched() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, _version(OLD))
     assert await read.done == NEW
@@ -125,7 +125,7 @@ async def test_older_remote_version_is_not_fetched() -> None:
 async def test_superseded_values_are_dropped_without_fetching() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     both = OLD.merge(EMPTY.write(B, b"b", {}, 0))
     resolved = both.supersede({A: 1})
     replicas.answer(N1, _whole(both))
@@ -137,7 +137,7 @@ async def test_stale_primaries_are_repaired_after_all_replies() -> None:
     replicas = Replicas()
     counters = Counters()
     read = _read(replicas, counters=counters)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, _version(OLD))
     await read.done
@@ -155,7 +155,7 @@ async def test_stale_primaries_are_repaired_after_all_replies() -> None:
 async def test_late_newer_reply_is_fetched_and_propagated() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(OLD))
     replicas.answer(N2, _version(OLD))
     assert await read.done == OLD
@@ -169,7 +169,7 @@ async def test_late_newer_reply_is_fetched_and_propagated() -> None:
 async def test_read_repairs_of_missing_and_stale_copies_are_counted_separately() -> None:
     replicas, counters = Replicas(), Counters()
     read = _read(replicas, counters=counters)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, _version(OLD))
     replicas.answer(N3, CopyReply(MISSING))
@@ -181,7 +181,7 @@ async def test_read_repairs_of_missing_and_stale_copies_are_counted_separately()
 async def test_read_repair_is_skipped_if_disabled_or_too_late(repair_for_s: float | None) -> None:
     replicas, counters = Replicas(), Counters()
     read = _read(replicas, counters=counters, repair_for_s=repair_for_s)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, _version(OLD))
     replicas.answer(N3, CopyReply(MISSING))
@@ -193,7 +193,7 @@ async def test_read_repair_is_skipped_if_disabled_or_too_late(repair_for_s: floa
 async def test_stand_in_is_never_repaired() -> None:
     replicas = Replicas()
     read = _read(replicas, (Slot(N1), Slot(N2), Slot(N4, N3)))
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, _version(NEW))
     replicas.answer(N4, CopyReply(MISSING))
@@ -204,7 +204,7 @@ async def test_stand_in_is_never_repaired() -> None:
 async def test_replica_lost_during_fetch_is_not_counted() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(OLD))
     replicas.answer(N2, _version(NEW))
     replicas.answer(N2, PeerLost("gone"))
@@ -216,7 +216,7 @@ async def test_replica_lost_during_fetch_is_not_counted() -> None:
 async def test_read_raises_copy_removed_if_fetch_finds_nothing():
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(OLD))
     replicas.answer(N2, _version(NEW))
     replicas.answer(N2, CopyReply(MISSING))
@@ -226,7 +226,7 @@ async def test_read_raises_copy_removed_if_fetch_finds_nothing():
 async def test_delayed_object_is_fetched_from_another_replica() -> None:
     replicas = Replicas()
     read = _read(replicas, me=N5)
-    read.start()
+    read.start(0.0)
     replicas.answer(N2, _version(NEW))
     replicas.answer(N3, _version(NEW))
     await asyncio.wait_for(replicas.until([N1, N2]), timeout=5)
@@ -237,7 +237,7 @@ async def test_delayed_object_is_fetched_from_another_replica() -> None:
 async def test_delayed_object_does_not_block_sibling_fetch() -> None:
     replicas = Replicas()
     read = _read(replicas, me=N5)
-    read.start()
+    read.start(0.0)
     replicas.answer(N2, _version(NEW))
     replicas.answer(N3, _version(SIBLING))
     await asyncio.wait_for(replicas.until([N1, N2, N3]), timeout=5)
@@ -249,7 +249,7 @@ async def test_delayed_object_does_not_block_sibling_fetch() -> None:
 async def test_stalled_fetch_is_retried_on_equivalent_replica() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(OLD))
     replicas.answer(N2, _version(NEW))
     replicas.answer(N3, _version(NEW))
@@ -261,7 +261,7 @@ async def test_stalled_fetch_is_retried_on_equivalent_replica() -> None:
 async def test_read_fetches_object_elsewhere_immediately_if_replica_fails() -> None:
     replicas = Replicas()
     read = _read(replicas, me=N5)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, PeerLost("gone"))
     replicas.answer(N2, _version(NEW))
     replicas.answer(N3, _version(NEW))
@@ -272,7 +272,7 @@ async def test_read_fetches_object_elsewhere_immediately_if_replica_fails() -> N
 async def test_undecodable_reply_counts_as_failure() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, CopyReply(b"nonsense"))
     assert not read.done.done()
@@ -283,7 +283,7 @@ async def test_undecodable_reply_counts_as_failure() -> None:
 async def test_quorum_error_reports_needed_and_got() -> None:
     replicas = Replicas()
     read = _read(replicas, r=3)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, PeerLost("gone"))
     with quorum_error("R", got=1, needed=3):
@@ -293,7 +293,7 @@ async def test_quorum_error_reports_needed_and_got() -> None:
 async def test_read_without_notfound_ok_is_empty_once_all_replicas_report_missing() -> None:
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, CopyReply(MISSING))
     replicas.answer(N2, CopyReply(MISSING))
     assert not read.done.done(), "the third replica may have a value"
@@ -304,7 +304,7 @@ async def test_read_without_notfound_ok_is_empty_once_all_replicas_report_missin
 async def test_tombstone_and_missing_replies_read_as_empty() -> None:
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, CopyReply(MISSING))
     replicas.answer(N2, CopyReply(MISSING))
     replicas.answer(N3, _version(DELETED))
@@ -316,7 +316,7 @@ async def test_tombstone_and_missing_replies_read_as_empty() -> None:
 async def test_tombstone_does_not_end_read_while_replies_are_pending() -> None:
     replicas = Replicas()
     read = _read(replicas, r=3, notfound_ok=False)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, _whole(DELETED))
     replicas.answer(N2, CopyReply(MISSING))
     assert not read.done.done()
@@ -329,7 +329,7 @@ async def test_tombstone_does_not_end_read_while_replies_are_pending() -> None:
 async def test_value_on_too_few_replicas_raises_quorum_error() -> None:
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
-    read.start()
+    read.start(0.0)
     replicas.answer(N1, CopyReply(MISSING))
     replicas.answer(N2, CopyReply(MISSING))
     replicas.answer(N3, _version(NEW))
@@ -341,14 +341,14 @@ async def test_value_on_too_few_replicas_raises_quorum_error() -> None:
 async def test_read_fails_before_sending_with_too_few_nodes() -> None:
     replicas = Replicas()
     with quorum_error("PR", got=1, needed=2):
-        _read(replicas, (Slot(N1), Slot(N4, N2)), pr=2)
+        _read(replicas, (Slot(N1), Slot(N4, N2)), pr=2).start(0.0)
     assert not replicas.asked
 
 
 async def test_expired_read_fails() -> None:
     replicas = Replicas()
     read = _read(replicas)
-    read.start()
+    read.start(0.0)
     read.expire()
     with pytest.raises(DeadlineExceeded):
         await read.done

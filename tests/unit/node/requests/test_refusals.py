@@ -20,7 +20,7 @@ STATE = encode_siblings(EMPTY.write(b"a" * 8, b"value", {}, 0))
 def reading(*answers):
     replicas = Replicas()
     read = replicas.read(replicas.context(N1), b"key", MOVING, ReadQuorum(n=3, r=2))
-    read.start()
+    read.start(0.0)
     for answer in answers:
         replicas.answer(*answer)
     return replicas, read
@@ -37,7 +37,7 @@ def writing(*answers):
         lambda *_: None,
         math.inf,
     )
-    write.start(STATE, stored_by=None)
+    write.send(STATE, stored_by=None)
     for answer in answers:
         replicas.answer(*answer)
     return replicas, write
@@ -85,4 +85,4 @@ async def test_late_stale_epoch_reply_causes_resend_that_is_not_counted_as_ack()
     replicas, write = writing((N1, Done()), (N2, Done()), (N4, PASSED))
     assert replicas.request_to(N4) == ReplicaPut(b"key", STATE, "")
     replicas.answer(N4, Done())
-    assert (write.done.result(), write.acks) == (None, 2)
+    assert (write.done.result(), write.acks) == (STATE, 2)

@@ -12,11 +12,11 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome, QuorumTrace, ReplicaAnswer, version_tag
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import Overloaded, PeerLost, PeerUnreachable, QuorumError, StorageError
-from dynamo.node.requests.reads.slow_read import SlowPathRead
+from dynamo.node.requests.reads.quorum_read import QuorumRead
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.writes.slow_write import SlowPathWrite
+from dynamo.node.requests.writes.quorum_write import QuorumWrite
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import MISSING, CopyReply
+from dynamo.rpc.messages.replicas import MISSING, CopyReply, PutDone
 from tests.unit.node.replicas import N1, N2, N3, N4, FixedStragglers, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
@@ -33,7 +33,7 @@ class Traced:
         self.trace = Trace(lambda: self.now_s, FixedStragglers())
         self.replicas = Replicas()
 
-    def read(self, slots: tuple[Slot, ...] = PRIMARIES, r: int = 2) -> SlowPathRead:
+    def read(self, slots: tuple[Slot, ...] = PRIMARIES, r: int = 2) -> QuorumRead:
         read = self.replicas.read(
             self.replicas.context(N1),
             b"key",
@@ -41,7 +41,7 @@ class Traced:
             ReadQuorum(n=3, r=r),
             trace_recorder=self.trace.begin_read(N1),
         )
-        read.start()
+        read.start(0.0)
         return read
 
     def write(
@@ -49,7 +49,7 @@ class Traced:
         slots: tuple[Slot, ...] = PRIMARIES,
         stand_ins: tuple[NodeId, ...] = (),
         w: int = 2,
-    ) -> SlowPathWrite:
+    ) -> QuorumWrite:
         write = self.replicas.write(
             N1,
             b"key",
@@ -58,9 +58,9 @@ class Traced:
             stand_ins=lambda key, quorum: list(stand_ins),
             check_free_space=lambda target, key, state: None,
             replaces_until_s=asyncio.get_running_loop().time() + 10.0,
-            trace_recorder=self.trace.begin_write(N1),
+            recorder=self.trace.begin_write(N1),
         )
-        write.start(STATE, stored_by=N1)
+        write.send(STATE, stored_by=N1)
         return write
 
     def read_account(self) -> QuorumTrace:
@@ -202,7 +202,7 @@ async def test_invalid_trace_of_forwarded_write_is_ignored(
     traced = Traced()
     traced.trace.record_forward(N2, N1)
     with caplog.at_level(logging.ERROR):
-        traced.trace.add_forwarded_receipt(N2, N1, "[", 0.5)
+        traced.trace.add_forwarded_receipt(N2, N1, PutDone(2, b"", "["), traced.now_s)
     assert [record.getMessage() for record in caplog.records] == ["invalid request trace received"]
     assert traced.write_account() == QuorumTrace(coordinator=N2, forwarded_by=N1)
 
@@ -218,7 +218,7 @@ async def test_forwarded_write_reports_hop_time() -> None:
     traced = Traced()
     traced.trace.record_forward(N2, N1)
     receipt = '{"write":{"coordinator":"n2","met_ms":3,"took_ms":10,"replicas":[]}}'
-    traced.trace.add_forwarded_receipt(N2, N1, receipt, 0.012)
+    traced.trace.add_forwarded_receipt(N2, N1, PutDone(2, b"", receipt), traced.now_s - 0.012)
     assert traced.write_account() == QuorumTrace(
         coordinator=N2, forwarded_by=N1, met_ms=3.0, took_ms=10.0, hop_ms=2.0
     )

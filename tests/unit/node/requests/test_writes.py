@@ -2,8 +2,10 @@
 
 import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace as replace_field
 
 from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.ids import NodeId
@@ -19,8 +21,8 @@ from dynamo.errors import (
     PeerUnreachable,
     QuorumError,
 )
-from dynamo.node.requests.writes.coordinator_hints import CheckFreeSpace
-from dynamo.node.requests.writes.slow_write import SlowPathWrite
+from dynamo.node.requests.writes.quorum_write import QuorumWrite
+from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.unit.node.replicas import (
@@ -49,10 +51,10 @@ def _write(
     *,
     me: NodeId = ME,
     moves_to: tuple[NodeId, ...] = (),
-    check_free_space: CheckFreeSpace = lambda target, key, state: None,
+    check_free_space=lambda target, key, state: None,
     replaces_for_s: float = 10.0,
     **quorum: int,
-) -> SlowPathWrite:
+) -> QuorumWrite:
     needed = WriteQuorum(n=3, **{"w": 2, **quorum})  # type: ignore[arg-type]
     return replicas.write(
         me,
@@ -71,7 +73,7 @@ def hint_for(primary: NodeId) -> ReplicaPut:
 
 async def test_write_is_sent_to_all_replicas_that_have_not_stored_it() -> None:
     replicas = Replicas()
-    _write(replicas, (Slot(N1), Slot(N4, N2), Slot(N3))).start(b"state", stored_by=N1)
+    _write(replicas, (Slot(N1), Slot(N4, N2), Slot(N3))).send(b"state", stored_by=N1)
     assert replicas.names() == [N4, N3]
     assert replicas.request_to(N4) == ReplicaPut(b"key", b"state", "n2")
     assert replicas.request_to(N3) == ReplicaPut(b"key", b"state", "")
@@ -80,7 +82,7 @@ async def test_write_is_sent_to_all_replicas_that_have_not_stored_it() -> None:
 async def test_write_completes_after_w_acks() -> None:
     replicas = Replicas()
     write = _write(replicas)
-    write.start(b"state", stored_by=N1)
+    write.send(b"state", stored_by=N1)
     replicas.answer(N3, Done())
     assert not write.done.done()
     write.on_reply(N1, Done())
@@ -92,7 +94,7 @@ async def test_write_completes_after_w_acks() -> None:
 async def test_acks_after_quorum_are_counted() -> None:
     replicas = Replicas()
     write = _write(replicas)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     for node in (N1, N2, N3):
         replicas.answer(node, Done())
     assert write.acks == 3
@@ -101,7 +103,7 @@ async def test_acks_after_quorum_are_counted() -> None:
 async def test_failed_replica_is_replaced_by_next_stand_in() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4, N5), w=3)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N2, PeerLost("gone"))
     assert replicas.request_to(N4) == ReplicaPut(b"key", b"state", "n2")
     replicas.answer(N4, PeerLost("gone too"))
@@ -114,7 +116,7 @@ async def test_failed_replica_is_replaced_by_next_stand_in() -> None:
 async def test_replica_failing_after_quorum_is_replaced() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4,))
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N1, Done())
     replicas.answer(N2, Done())
     await write.done
@@ -125,7 +127,7 @@ async def test_replica_failing_after_quorum_is_replaced() -> None:
 async def test_stand_in_already_asked_is_not_asked_twice() -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N1), Slot(N2), Slot(N4, N3)), stand_ins=(N4, N5), w=3)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N1, PeerLost("gone"))
     assert replicas.names() == [N2, N4, N5]
 
@@ -133,7 +135,7 @@ async def test_stand_in_already_asked_is_not_asked_twice() -> None:
 async def test_write_fails_as_soon_as_quorum_is_unreachable() -> None:
     replicas = Replicas()
     write = _write(replicas, w=3)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N1, Done())
     replicas.answer(N2, PeerLost("gone"))
     with quorum_error("W", got=1, needed=3) as caught:
@@ -145,7 +147,7 @@ async def test_write_fails_as_soon_as_quorum_is_unreachable() -> None:
 async def test_stand_ins_count_as_acks_but_not_towards_pw() -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N1), Slot(N2), Slot(N4, N3)), pw=2)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N4, Done())
     replicas.answer(N1, Done())
     replicas.answer(N2, PeerLost("gone"))
@@ -165,7 +167,7 @@ async def test_write_fails_before_sending_with_too_few_nodes() -> None:
 async def test_expired_write_reports_acks_and_is_indefinite() -> None:
     replicas = Replicas()
     write = _write(replicas)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N1, Done())
     write.expire()
     with pytest.raises(DeadlineExceeded) as caught:
@@ -179,14 +181,14 @@ async def test_expired_write_reports_acks_and_is_indefinite() -> None:
 async def test_coordinator_stores_hint_for_down_primary_without_stand_in() -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N1), Slot(N4, N2)), w=2)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     assert replicas.names() == [N1, N4, ME]
     assert replicas.request_to(ME) == hint_for(N3)
 
 
 async def test_coordinator_stores_hint_if_no_stand_in_is_left() -> None:
     replicas = Replicas()
-    _write(replicas, stand_ins=(N4,)).start(b"state", stored_by=None)
+    _write(replicas, stand_ins=(N4,)).send(b"state", stored_by=None)
     replicas.answer(N2, PeerLost("gone"))
     replicas.answer(N4, PeerLost("gone too"))
     assert replicas.names() == [N1, N3, ME]
@@ -196,7 +198,7 @@ async def test_coordinator_stores_hint_if_no_stand_in_is_left() -> None:
 @pytest.mark.parametrize(("stored", "stamp"), [([N1], b"stamp"), ([N1, N3], b"")])
 async def test_hint_carries_the_paxos_stamp_until_the_quorum_is_met(stored, stamp) -> None:
     replicas = Replicas()
-    _write(replicas).start(b"state", stored_by=None, stamp=b"stamp")
+    _write(replicas).send(b"state", stored_by=None, stamp=b"stamp")
     for node in stored:
         replicas.answer(node, Done())
     replicas.answer(N2, PeerLost("gone"))
@@ -206,7 +208,7 @@ async def test_hint_carries_the_paxos_stamp_until_the_quorum_is_met(stored, stam
 async def test_coordinator_hint_does_not_count_towards_quorum() -> None:
     replicas = Replicas()
     write = _write(replicas, w=3)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N2, PeerUnreachable("no route"))
     replicas.answer(ME, Done())
     for node in (N1, N3):
@@ -219,12 +221,12 @@ async def test_coordinator_hint_does_not_count_towards_quorum() -> None:
 async def test_coordinator_stores_no_hint_for_itself_or_after_disk_failure() -> None:
     replicas = Replicas()
     write = _write(replicas, me=N1)
-    write.start(b"state", stored_by=N1)
+    write.send(b"state", stored_by=N1)
     write.on_reply(N1, CommitFailed("no room"))
     assert replicas.names() == [N2, N3]
     stands_in = _write(replicas, (Slot(N1), Slot(N4, N2), Slot(N3)), me=N4)
     replicas.asked.clear()
-    stands_in.start(b"state", stored_by=None)
+    stands_in.send(b"state", stored_by=None)
     replicas.answer(N4, CommitFailed("no room"))
     assert replicas.names() == [N1, N3]
 
@@ -241,7 +243,7 @@ async def test_a_full_coordinator_is_replaced_by_the_next_stand_in():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, stand_ins=(ME, N4, N5), check_free_space=full, w=3)
     write.replace_self_if_hint_full(b"state")
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     assert sorted(replicas.names()) == [N1, N4, N5]
     assert replicas.request_to(N5) == hint_for(N2)
 
@@ -261,7 +263,7 @@ async def test_full_coordinator_succeeds_if_other_nodes_meet_quorum():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, check_free_space=full, w=2)
     write.replace_self_if_hint_full(b"state")
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     assert replicas.names() == [N1, N4]
     for node in (N1, N4):
         replicas.answer(node, Done())
@@ -272,7 +274,7 @@ async def test_any_two_nodes_suffice_during_rebalance_if_coordinator_disk_is_ful
     replicas, slots = Replicas(), (Slot(ME, N1), Slot(N3), Slot(N4))
     write = _write(replicas, slots, moves_to=(N1, N2, N4), check_free_space=full)
     write.replace_self_if_hint_full(b"state")
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     for node in (N3, N4):
         replicas.answer(node, Done())
     await write.done
@@ -281,7 +283,7 @@ async def test_any_two_nodes_suffice_during_rebalance_if_coordinator_disk_is_ful
 async def test_a_stand_in_without_free_space_is_replaced():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, stand_ins=(N5,))
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N4, HintsFull("no room"))
     assert replicas.request_to(N5) == hint_for(N3)
 
@@ -289,7 +291,7 @@ async def test_a_stand_in_without_free_space_is_replaced():
 async def test_write_fails_definitely_if_all_nodes_are_full():
     replicas = Replicas()
     write = _write(replicas, (Slot(N4, N1),), check_free_space=full, w=1)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N4, HintsFull("no room"))
     with pytest.raises(QuorumError) as caught:
         await write.done
@@ -302,7 +304,7 @@ async def test_bad_request_is_not_retried_on_stand_in_and_is_definite_if_all_rej
     replicas = Replicas()
     slots = (Slot(N3, N1), Slot(N4, N2))
     write = _write(replicas, slots, stand_ins=(N5,), check_free_space=full)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N3, BadRequest("too many siblings"))
     assert replicas.names() == [N4]
     assert not write.done.done()
@@ -319,7 +321,7 @@ async def test_bad_request_is_not_retried_on_stand_in_and_is_definite_if_all_rej
 async def test_overloaded_primary_is_replaced_only_if_needed_for_quorum(reply: DynamoError) -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4, N5), w=2)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N2, reply)
     assert replicas.names() == [N1, N3, ME]
     assert replicas.request_to(ME) == hint_for(N2)
@@ -333,7 +335,7 @@ async def test_overloaded_primary_is_replaced_only_if_needed_for_quorum(reply: D
 async def test_any_two_nodes_suffice_during_rebalance_with_overloaded_primary() -> None:
     replicas = Replicas()
     write = _write(replicas, (*PRIMARIES, Slot(N4)), moves_to=(N1, N2, N4))
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N1, OVERLOADED)
     replicas.answer(N2, PeerLost("gone"))
     for node in (N3, N4):
@@ -344,7 +346,7 @@ async def test_any_two_nodes_suffice_during_rebalance_with_overloaded_primary() 
 async def test_overloaded_stand_in_is_retried() -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N1), Slot(N4, N2)), me=N1, w=2)
-    write.start(b"state", stored_by=N1)
+    write.send(b"state", stored_by=N1)
     write.on_reply(N1, Done())
     for reply in (OVERLOADED, OVERLOADED, Done()):
         replicas.answer(N4, reply)
@@ -355,8 +357,10 @@ async def test_overloaded_stand_in_is_retried() -> None:
 async def test_slow_local_write_is_hedged_but_still_counts_toward_quorum() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4,), me=N1, w=2)
-    write.start(b"state", stored_by=N1)
-    write.hedge(FixedStragglers(stragglers=[N1, N3], responsive=[N2, N4]))
+    write.send(b"state", stored_by=N1)
+    detector = FixedStragglers(stragglers=[N1, N3], responsive=[N2, N4])
+    write.services = replace_field(write.services, stragglers=detector)
+    write.hedge()
     assert replicas.request_to(N4) == hint_for(N1)
     replicas.answer(N2, Done())
     write.on_reply(N1, Done())
@@ -370,17 +374,19 @@ async def test_slow_local_write_is_hedged_but_still_counts_toward_quorum() -> No
 async def test_write_reports_whether_only_stand_ins_stored_it(me, storing, is_alone) -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N4, N1), Slot(N5, N2), Slot(N3)), me=me, w=2)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     for node in storing:
         replicas.answer(node, Done())
     await write.done
-    assert write.is_at_stand_ins_only == is_alone
+    request = SimpleNamespace(is_at_stand_ins_only=False)
+    Writer.record_acks(SimpleNamespace(_ctx=write.ctx), request, write)
+    assert request.is_at_stand_ins_only == is_alone
 
 
 async def test_no_replica_is_replaced_after_time_limit() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4,), replaces_for_s=-1.0, w=1)
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N1, Done())
     replicas.answer(N2, PeerLost("an hour ago"))
     assert replicas.names() == [N3]
@@ -401,7 +407,7 @@ async def test_stand_ins_are_not_looked_up_if_all_primaries_succeed() -> None:
         check_free_space=never,
         replaces_until_s=0.0,
     )
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     for node in (N1, N2, N3):
         replicas.answer(node, Done())
     await write.done
@@ -419,7 +425,7 @@ async def test_node_with_unknown_machine_is_not_used_as_stand_in(node_confirms):
         check_free_space=lambda target, key, state: None,
         replaces_until_s=asyncio.get_running_loop().time() + 10,
     )
-    write.start(b"state", stored_by=None)
+    write.send(b"state", stored_by=None)
     replicas.answer(N2, PeerLost("gone"))
     for node in (N1, N3, N4):
         replicas.answer(node, Done())

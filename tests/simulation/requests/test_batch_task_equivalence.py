@@ -1,7 +1,6 @@
 """A batch and the slow path give the same answers, and store the same bytes."""
 
 import asyncio
-from collections import Counter
 from dataclasses import replace
 from random import Random
 
@@ -23,12 +22,10 @@ from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import encode_key
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError
 from dynamo.node.extensions.updates import updater
-from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.node.requests.scope import RequestScope
 from tests.planted.replacing import replaced
@@ -36,6 +33,7 @@ from tests.simulation.support import lasting_faults
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.scenario import in_world
+from tests.support.batches import count_requests_without_tasks
 
 pytestmark = pytest.mark.simulation
 
@@ -92,7 +90,7 @@ async def answer(request):
     )
 
 
-def choose_path(world, *, falls_back):
+def choose_path(world, *, in_tasks):
     now_ms = world.node("n1").cluster_ms()
     for node in world.running_nodes():
         batcher = node.coordinator.batcher
@@ -100,10 +98,13 @@ def choose_path(world, *, falls_back):
         node.time.now_ms = node.time.majority_lower_bound_ms = lambda: now_ms
         dot_generator = node.stores.objects.dot_generator
         dot_generator.next_dot = lambda dot_generator=dot_generator: (dot_generator.actor, 0)
-        if falls_back:
-            batcher._serve = lambda batch, to=batcher._fall_back: [
-                to(j, FallbackReason.LATE) for j in batch
-            ]
+        count_requests_without_tasks(batcher)
+        if in_tasks:
+            batcher._serve = lambda batch, run=batcher._run_in_task: [*map(run, batch)]
+
+
+def count_without_tasks(world):
+    return sum(node.coordinator.batcher.without_task_count for node in world.running_nodes())
 
 
 def with_instant_read(make_context):
@@ -114,9 +115,9 @@ def with_instant_read(make_context):
     return make
 
 
-def history(seed, *, falls_back):
-    """All answers and stored states of some waves of key requests, and the metrics of the nodes."""
-    rng, results, metrics = Random(seed), [], Counter()
+def history(seed, *, in_tasks):
+    """All answers and stored states of some waves of key requests, and how many needed no task."""
+    rng, results, counts = Random(seed), [], []
 
     async def wave(node, contexts):
         requests = [drawn_request(rng, node.coordinator, key, contexts.get(key)) for key in KEYS]
@@ -132,7 +133,7 @@ def history(seed, *, falls_back):
     async def scenario(world):
         await world.start_all()
         contexts = {}
-        choose_path(world, falls_back=falls_back)
+        choose_path(world, in_tasks=in_tasks)
         for number in range(12):
             await world.call(rng.choice(world.names), lambda node: wave(node, contexts))
             await asyncio.sleep(0.5)
@@ -143,8 +144,7 @@ def history(seed, *, falls_back):
                 merge = world.node(name).stores.objects.merge
                 merge(encode_key(KEYS[0]), encode_siblings(missed), lambda _: None)
             await asyncio.sleep(0.1)
-        for node in world.running_nodes():
-            metrics.update(values_by_name(node.coordinator.batcher.metrics()))
+        counts.append(count_without_tasks(world))
 
     settings = replace(WorldOptions().settings, anti_entropy=False, siblings_max=4)
     # A latency spike would send a write to a different coordinator in only one of the two runs.
@@ -152,7 +152,7 @@ def history(seed, *, falls_back):
     # A claim dates from its read, whose length differs too.
     with replaced(updater, "UpdateContext", with_instant_read):
         in_world(seed, options, scenario)
-    return results, metrics
+    return results, counts[0]
 
 
 def test_update_reads_from_only_one_peer():
@@ -175,12 +175,12 @@ def test_update_reads_from_only_one_peer():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_fast_and_slow_paths_return_and_store_same_results(seed):
-    batched, metrics = history(seed, falls_back=False)
-    slow_path, slow_path_metrics = history(seed, falls_back=True)
-    assert batched == slow_path
-    assert metrics["keys_paged_total"] > 60
-    assert slow_path_metrics["keys_paged_total"] == 0
+def test_batches_and_tasks_return_and_store_same_results(seed):
+    batched, batched_count = history(seed, in_tasks=False)
+    single, count_when_disabled = history(seed, in_tasks=True)
+    assert batched == single
+    assert batched_count > 60
+    assert count_when_disabled == 0
 
 
 # -- lasting faults --------------------------------------------------------------------------------
@@ -220,10 +220,10 @@ def drawn_read(rng, at, key):
     return at.get(key, ReadQuorum(n=3, r=rng.choice([2, 2, 3]), **how), RequestScope(5))
 
 
-def degraded_history(seed, state, failure, *, falls_back):
+def degraded_history(seed, state, failure, *, in_tasks):
     """The responses, copies and hints before and after a second failure interrupts a batch.
 
-    Also returns the number of requests that took the fast path before that failure.
+    Also returns the number of requests that needed no task before that failure.
     """
     rng, results, (enter, shape) = Random(seed), [], STATES[state]
 
@@ -239,31 +239,28 @@ def degraded_history(seed, state, failure, *, falls_back):
         await world.start_all()
         names = await enter(world)
         world.switch_repairs({"hinted_handoff": False, "read_repair": False})
-        choose_path(world, falls_back=falls_back)
+        choose_path(world, in_tasks=in_tasks)
         for draw in (drawn_write, drawn_read) * 2:
             await wave(world, rng.choice(names), draw, OBJECTS + COUNTERS)
-        fast_path_count = sum(
-            values_by_name(node.coordinator.batcher.metrics())["keys_paged_total"]
-            for node in world.running_nodes()
-        )
+        batched_count = count_without_tasks(world)
         own = [key for key in OBJECTS if "n1" in primaries(world.node("n1"), key)]
         world.loop.call_later(0.0002, SECOND_FAILURES[failure], world)  # the batch is in flight
         await wave(world, "n1", drawn_write, own)
-        return fast_path_count
+        return batched_count
 
     settings = replace(WorldOptions().settings, anti_entropy=False)
     options = WorldOptions(settings=settings, weather=STILL, commit_s=(0.002, 0.002), **shape)
-    fast_path_count = in_world(seed, options, scenario)
-    return results, fast_path_count
+    batched_count = in_world(seed, options, scenario)
+    return results, batched_count
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("failure", SECOND_FAILURES)
 @pytest.mark.parametrize("state", STATES)
-def test_paths_return_and_store_same_results_during_lasting_fault(state, failure, seed):
-    batched, fast_path_count = degraded_history(seed, state, failure, falls_back=False)
-    slow_path, count_when_disabled = degraded_history(seed, state, failure, falls_back=True)
-    assert batched == slow_path
-    assert fast_path_count > 30
+def test_batches_and_tasks_return_and_store_same_results_during_lasting_fault(state, failure, seed):
+    batched, batched_count = degraded_history(seed, state, failure, in_tasks=False)
+    single, count_when_disabled = degraded_history(seed, state, failure, in_tasks=True)
+    assert batched == single
+    assert batched_count > 30
     assert count_when_disabled == 0
