@@ -598,15 +598,17 @@ class QuorumRead(QuorumOperation[Siblings], kw_only=True):
     def _hint_wait(self) -> tuple[int, int]:
         """The `hint_wait_ms` and `hint_grace_ms` of a request that is sent now.
 
-        If the majority rule applies, the holders of the key's hints get the same grace period.
+        If the request could lose data or evaluates a condition, the holders of the key's hints get
+        the grace period of the majority rule. They need it even if the read's quorum is strict.
         """
         stragglers = self.services.senders.stragglers
         limit_ms = self._hint_wait_ms
         if not (limit_ms and stragglers.is_hedging):
             return limit_ms, 0
         grace_ms = 0
-        if self.primary_wait is not None:
-            grace_ms = max(int(1000 * (self.primary_wait.until_s - self.ctx.stopwatch_s())), 0)
+        if stragglers.grace_s and (self.ballot or self.request.could_lose_data):
+            until_s = self.request.grace_ends_s(self.ctx, stragglers.grace_s, stragglers.delay_s)
+            grace_ms = max(int(1000 * (until_s - self.ctx.stopwatch_s())), 0)
         if not grace_ms:
             usual_ms = limit_without_grace_ms(stragglers.delay_s, stragglers.greatest_distance_s)
             limit_ms = min(limit_ms, usual_ms)

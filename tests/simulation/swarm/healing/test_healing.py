@@ -84,3 +84,9 @@ def test_seeds_cover_every_fault_event_and_mix_of_releases():
     assert {planned.fault for planned in rounds} == {*FAULTS}
     assert {planned.event for planned in rounds} == {None, *EVENTS}
     assert {plan.releases for plan in plans} == {*RELEASES}
+
+
+@pytest.mark.slow
+def test_condition_waits_for_the_stalled_holders_of_its_key():
+    result = run_plan(13, draw(13))
+    assert not result.violations, str(result)
