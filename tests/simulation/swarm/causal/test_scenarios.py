@@ -46,7 +46,7 @@ class OneKey:
 
     async def final_values(self):
         self.world.network.heal_all()
-        await asyncio.sleep(1)
+        await asyncio.sleep(NOTICED_S)  # a connection that was cut may still be reset
         await wait_for_recovery(self.world)
         reply = await self._ports.ask("n1", "GET", f"{path_of(KEY)}/versions?r=all&pr=all")
         read = Read(step="final read", began_s=self.world.loop.time())
