@@ -11,8 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.encoding.codec import clock_of
+from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.node.repair.summary_builder import SummaryBuilder
 from dynamo.storage import large_objects, object_reader, pages
 from dynamo.storage.disk import lmdb_read_ahead
@@ -24,7 +25,16 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import seal, storage_key_of, unseal_large_record
 from dynamo.storage.tables import KeyRange, Table
 from dynamo.storage.trees import MerkleTrees
-from tests.unit.storage.samples import A, B, CommitWaiter, Opened, key, objects_read_on_loop, state
+from tests.unit.storage.samples import (
+    A,
+    B,
+    CommitWaiter,
+    Opened,
+    key,
+    objects_read_on_loop,
+    state,
+    value,
+)
 
 KEY = key(b"k")
 LARGE = state(A, bytes(SLOW_PATH_BYTES_MIN))
@@ -228,3 +238,9 @@ def test_values_in_key_range_are_fetched_in_one_read(tmp_path, monkeypatch):
     [extent] = reads
     fetched = (tmp_path / "data.mdb").read_bytes()[extent.start : extent.stop]
     assert [row for row in rows if row[1] in fetched] == rows[5:15]
+
+
+async def test_summary_is_removed_when_a_small_value_replaces_the_object(opened):
+    await opened.merge(KEY, encode_siblings(EMPTY.write(A, value(b"small"), {A: 1}, 1)))
+    assert opened.disk.scan(Table.META, b"large:", b"large;", 10) == []
+    assert not opened.store.fetcher.is_fetch_needed

@@ -5,7 +5,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import dynamo
+from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.queries.rows import decode_row_term, encode_term_prefix, key_name_in_row
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
+from dynamo.storage.secondary_index import SecondaryIndex
+from dynamo.storage.tables import Table
+from tests.unit.storage.samples import A, B, Opened, key, state
 
 NAMES = st.binary(min_size=1, max_size=3) | st.sampled_from([b"\0", b"\0\0", b"\1"])
 TEXTS = st.lists(st.sampled_from([b"\0", b"\1", b"a", b"\xff"]), max_size=3).map(b"".join)
@@ -34,3 +40,14 @@ def test_object_writes_always_include_derived_operations():
     ]
     # That one stores no state. It damages a record, which the derived tables then hear of.
     assert [one.partition("(")[0] for one in alone] == ["mark_lost"]
+
+
+async def test_entries_of_corrupt_object_are_removed_when_a_plain_value_replaces_it():
+    opened = Opened()
+    opened.store.add_derived_table(SecondaryIndex(opened.engine))
+    indexed = encode_value(Value(body=b"x", indexes=(("a_bin", "x"),)))
+    await opened.merge(key(b"k"), encode_siblings(EMPTY.write(A, indexed, {}, 0)))
+    assert opened.disk.count(Table.TERMS) > 0
+    opened.corrupt(key(b"k"))
+    await opened.merge(key(b"k"), state(B, b"plain"))
+    assert opened.disk.count(Table.TERMS) == 0
