@@ -62,8 +62,9 @@ class Overwriter:
         if on_done is None:  # it was cancelled
             return
         began_s = put.began_s if reading.needs_values else reading.began_s
+        put.read_ended_s = self._stopwatch_s()
         try:
-            if not put.is_wanted_after_read(put, self._stopwatch_s() - began_s):
+            if not put.is_wanted_after_read(put, put.read_ended_s - began_s):
                 if not reading.needs_values:
                     self._read_values(put, reading)
                     return
