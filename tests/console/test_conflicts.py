@@ -6,6 +6,7 @@ import re
 import pytest
 from playwright.async_api import expect
 
+from dynamo import Put
 from tests.console.browser import WAIT_MS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
@@ -123,3 +124,30 @@ async def test_conflict_between_large_values_is_listed_and_resolved_by_keeping_o
         await tab.confirm("Store")
         kept = (await bucket.get(key)).value
         assert (kept.body, list(kept.indexes)) == (body, [("by_bin", key)])
+
+
+async def test_one_sibling_can_be_kept_if_together_they_exceed_a_json_response(tab, shop):
+    tab.excused = ["413"]
+    bucket, bodies = shop("huge"), {by: by.encode() * 2_200_000 for by in "ab"}
+    for by, body in bodies.items():
+        await bucket.put("k", body, content_type=TEXT, indexes={"by_bin": by})
+    await tab.open("keys/shop/huge/k")
+    await tab.page.locator(".value", has_text="by_bin: a").get_by_role("button").click()
+    await tab.confirm("Store")
+    assert (await bucket.get("k")).value.body == bodies["a"]
+
+
+async def test_kept_sibling_keeps_index_terms_that_are_too_many_to_load(tab, shop):
+    bucket, terms = shop("indexed"), [f"{number:03}" + "x" * 200 for number in range(140)]
+    await bucket.put_many([Put("k", b"indexed", indexes={"tag_bin": terms})])
+    for number in range(11):
+        await bucket.put("k", b"other %d" % number, indexes={"tag_bin": "other"})
+    await tab.open("keys/shop/indexed/k")
+    await tab.page.locator(".value", has_text="without metadata").get_by_role("button").click()
+    explanation = await tab.dialog.filter(has_text="PUT").inner_text()
+    await tab.confirm("Store")
+    kept = (await bucket.get("k")).value
+    assert kept.body == b"indexed"
+    assert {term for _, term in kept.indexes} >= set(terms)
+    assert "too large to load" in explanation
+    assert "\N{MINUS SIGN} X-Riak-Index" not in explanation

@@ -6,7 +6,7 @@ import { h } from "../lib/dom.js";
 import { draftOf } from "../lib/drafts.js";
 import { duration, listed, many } from "../lib/format.js";
 import { readJson } from "../lib/http.js";
-import { bytesOf, encode, label, objectPath } from "../lib/names.js";
+import { bucketPath, bytesOf, encode, label, objectPath } from "../lib/names.js";
 import { sign } from "../lib/widgets.js";
 import { dotOf, essence, isAlive, linesOf, occurrences, readReport, unexpired } from "./values.js";
 
@@ -50,16 +50,20 @@ function attributesOf(values) {
 const isAlteredByHeaders = ([name, text]) =>
   /^[ \t]|[ \t]$/.test(text) || (name.startsWith("X-Riak-Index-") && /,[ \t]/.test(text));
 
+const lacksMetadata = (value) => !value.is_whole && !value.has_metadata;
+
 /**
  * The node keeps the attributes of the `replaced` values. This returns the headers and the items of
  * `keep` for what the user has `chosen` differently, for example by picking one sibling.
  */
-function overrides(replaced, chosen) {
+function overrides(replaced, chosen, sources) {
   const [before, after] = [attributesOf(replaced), attributesOf([chosen])];
   const textsOf = (headers = []) => JSON.stringify(headers.map(([, text]) => text).sort());
-  const changed = [...new Set([...before.keys(), ...after.keys()])].filter(
-    (name) => textsOf(before.get(name)) !== textsOf(after.get(name)),
-  );
+  const mayDiffer = (name) =>
+    replaced.some(lacksMetadata) || textsOf(before.get(name)) !== textsOf(after.get(name));
+  // An override would discard the entries of a source that could not be loaded.
+  const names = sources.some(lacksMetadata) ? [] : [...before.keys(), ...after.keys()];
+  const changed = [...new Set(names)].filter(mayDiffer);
   // A header would alter such an entry, so the node keeps the entries of all siblings instead.
   const unsendable = changed.filter((name) => after.get(name)?.some(isAlteredByHeaders));
   const headers = changed
@@ -120,7 +124,14 @@ const keepQuery = (items) => `keep=${items.map(encodeURIComponent).join(",")}`;
 /** The entire body of a sibling, of which a report may have only the beginning. */
 async function wholeBody(name, sibling) {
   if (sibling.is_whole) return sibling.bytes;
-  const { values } = await readJson(`${objectPath(name)}/versions`);
+  const { values = [] } = await readJson(`${objectPath(name)}/versions`).catch(async (error) => {
+    if (error.status !== 413) throw error;
+    // Only a range returns its first key as JSON regardless of its size.
+    const key = encode(name.key);
+    const { results } = await readJson(`${bucketPath(name)}/bulk/range?start=${key}&end=${key}`);
+    if (results[0]?.error) throw new Error(results[0].explanation ?? results[0].error);
+    return results[0] ?? {};
+  });
   const startsAlike = (body) => sibling.bytes.every((byte, at) => byte === body[at]);
   const [body, ...others] = values
     .filter((one) => !one.deleted && one.modified_at_ms === sibling.modified_at_ms)
@@ -154,8 +165,9 @@ export function confirmStore(target, { text, type, sources, ttlS, isOutdated, ig
     body ??= await wholeBody(target.name, sources[0]);
     const isText = text != null;
     const content_encoding = isText ? "" : sources[0].content_encoding;
-    const metadata = { ...mergedMetadata(current), content_encoding };
-    const { headers: given, unsendable, keep } = overrides(now.replaced, metadata);
+    const inherited = current.some(lacksMetadata) ? [...current, ...now.replaced] : current;
+    const metadata = { ...mergedMetadata(inherited), content_encoding };
+    const { headers: given, unsendable, keep } = overrides(now.replaced, metadata, current);
     const format = metadataOf({ content_encoding, meta: [], indexes: [], links: [] });
     const headers = [["Content-Type", type], ...format, ...given];
     // An expiry is sent only if the user has entered one, or has picked one sibling's.
@@ -180,6 +192,11 @@ export function confirmStore(target, { text, type, sources, ttlS, isOutdated, ig
         unsendable.length > 0 &&
           warning(
             `${listed(unsendable)} cannot be sent in a header, and will have the entries of the replaced values instead.`,
+          ),
+        now.replaced.length > 1 &&
+          now.replaced.some(lacksMetadata) &&
+          warning(
+            "Some indexes, metadata and links are too large to load, so the new value may also get those of the other siblings.",
           ),
         expiryNote(leftS, ttlS == null, now),
         now.replaced.length > 0 && losses(discarded(others, lines, metadata, type)),
@@ -213,9 +230,6 @@ function discarded(values, lines, metadata, type) {
   const bodies = values
     .filter((value) => value.text == null)
     .map((value) => `an entire value (${many(value.size_bytes, "byte")}, ${value.content_type})`);
-  const unknown = values
-    .filter((value) => !value.is_whole && !value.has_metadata)
-    .map(() => "any indexes, metadata and links of a value, which could not be loaded");
   const headers = values
     .flatMap((value) => headerLines(value, value.content_type))
     .filter((line) => !keptHeaders.has(line));
@@ -223,7 +237,7 @@ function discarded(values, lines, metadata, type) {
     .filter((value) => value.text != null)
     .flatMap((value) => occurrences(value.lines.map(essence)))
     .filter(([id, line]) => line && !keptLines.has(id));
-  return [...bodies, ...unknown, ...new Set(headers), ...new Map(lostLines).values()];
+  return [...bodies, ...new Set(headers), ...new Map(lostLines).values()];
 }
 
 export function confirmDelete(target) {
