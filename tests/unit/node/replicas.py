@@ -110,13 +110,13 @@ class ImmediateOutbox(ReplicaPutBatcher):
 
 
 class DrivenWrite(QuorumWrite):
-    def send(self, state, *, stored_by, stamp=b""):
+    def send(self, state, *, stored_by, stamp=b"", trace=None):
         """Start the write as `Writer` does. A `stored_by` other than None is the coordinator."""
-        self.state = state
-        self.stamp = stamp
+        attempt = WriteAttempt(written=state, stamp=stamp)
+        request = SimpleNamespace(attempt=attempt, trace=trace, new_primary_wait=lambda *_: None)
         if stored_by is not None:
             self.ctx = replace(self.ctx, me=stored_by)
-        self.start(is_stored_here=stored_by is not None)
+        self.start(request, is_stored_here=stored_by is not None)
         self.services.outbox.flush()
 
 
@@ -170,9 +170,7 @@ class Replicas:
             quorum=quorum,
         )
 
-    def write(
-        self, me, key, way, quorum, stand_ins, check_free_space, replaces_until_s, recorder=None
-    ):
+    def write(self, me, key, way, quorum, stand_ins, check_free_space, replaces_until_s):
         """A write that sends its requests here. Begin it with `send`."""
         self._me = me
         senders = self.senders
@@ -184,7 +182,7 @@ class Replicas:
         attempt = WriteAttempt(sends_until_s=replaces_until_s)
         request = SimpleNamespace(encoded=key, write=quorum, attempt=attempt)
         write = Writer.new_write(writer, request, way)
-        return DrivenWrite(**asdict(write) | {"request": None, "recorder": recorder})
+        return DrivenWrite(**asdict(write))
 
     async def until(self, names: list[NodeId]) -> None:
         """Wait until exactly these nodes have unanswered requests."""
