@@ -29,7 +29,7 @@ SPARE_ROOM_ROW_BYTES_MAX: Final = 128 * _KIB
 SPLICED_BYTES_MIN: Final = 256 * _KIB
 """Strings of at least this size are written to the log and to peers without being copied."""
 
-SLOW_PATH_BYTES_MIN: Final = 256 * _KIB
+LARGE_STATE_BYTES_MIN: Final = 256 * _KIB
 """States of at least this size wait in the work queue, are read in a thread, and have summaries."""
 
 USUAL_TIMEOUT_BYTES_MAX: Final = 1 * _MIB

@@ -22,7 +22,7 @@ from dynamo.core.encoding.codec import clock_of
 from dynamo.core.encoding.codec.lengths import U32_BYTES
 from dynamo.core.merkle import digest_of
 from dynamo.core.objects.summaries import summarize
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.errors import CodecError, Corrupted, Overloaded, StorageError
 from dynamo.storage.derived_tables import DerivedTable, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
@@ -176,7 +176,7 @@ class LargeObjectSummaries(DerivedTable):
 
         No change of the object may be waiting for the disk.
         """
-        if len(state) < SLOW_PATH_BYTES_MIN and key not in self:
+        if len(state) < LARGE_STATE_BYTES_MIN and key not in self:
             return
         operation = _operation_for(key, state)
         with suppress(Overloaded, StorageError):
@@ -194,7 +194,7 @@ class LargeObjectSummaries(DerivedTable):
         operations = {
             change.key: _operation_for(change.key, change.after)
             for change in changes
-            if len(change.after) >= SLOW_PATH_BYTES_MIN or change.key in known
+            if len(change.after) >= LARGE_STATE_BYTES_MIN or change.key in known
         }
         if not operations:
             return None
@@ -232,7 +232,7 @@ class LargeObjectSummaries(DerivedTable):
         self.on_exist_changed()
 
     def _remember_size(self, key: bytes, size_bytes: int) -> None:
-        if size_bytes >= SLOW_PATH_BYTES_MIN and key in self._keys:
+        if size_bytes >= LARGE_STATE_BYTES_MIN and key in self._keys:
             self._durable_sizes[key] = size_bytes
         else:
             self._durable_sizes.pop(key, None)
@@ -260,7 +260,7 @@ def _truncated(key: bytes) -> bytes:
 
 def _operation_for(key: bytes, state: bytes) -> Operation:
     storage_key = summary_row_key(key)
-    if len(state) < SLOW_PATH_BYTES_MIN:
+    if len(state) < LARGE_STATE_BYTES_MIN:
         return DeleteRow(_TABLE, storage_key)
     summary = summarize(state) or state[: U32_BYTES + len(clock_of(state))]
     payload = len(state).to_bytes(_SIZE_BYTES) + _SUMMARY_MARK + summary

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import Bucket, decode_key, encode_bucket
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.errors import CodecError, Corrupted, StorageError
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.fetcher import ObjectPrefetcher
@@ -127,7 +127,7 @@ class ObjectReader:
         if self.large.exist and (summary := self.large.summary(key)) and not self.is_lost(key):
             return summary
         state = self._committed(self.storage_key(key))
-        if state is not None and len(state) >= SLOW_PATH_BYTES_MIN:
+        if state is not None and len(state) >= LARGE_STATE_BYTES_MIN:
             self.large.rebuild_later(key)
         return state
 
@@ -431,7 +431,7 @@ class ObjectReader:
 
     def _rebuild_missing_summaries(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
         for key, state in rows:
-            if len(state) >= SLOW_PATH_BYTES_MIN:
+            if len(state) >= LARGE_STATE_BYTES_MIN:
                 self.large.rebuild_later(key)
 
     def _page_with_lost(self, start: bytes, stop: bytes | None, limit: int) -> Page:

@@ -37,7 +37,7 @@ from dynamo.core.encoding.codec import (
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.objects.dead_keys import death_ms
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.core.versioning.actors import DotGenerator, RetiredActor
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import NoDiskSpace, StorageError, if_unused
@@ -580,7 +580,7 @@ class ObjectStore(ObjectReader):
                     self.check_write(change.key, after)
                 record = seal(storage_key, change.key, after, change.key.startswith(self.shortened))
                 operations.append(PutRow(_TABLE, storage_key, record))
-                if len(after) < SLOW_PATH_BYTES_MIN and (kind := plain_kind_of(after)):
+                if len(after) < LARGE_STATE_BYTES_MIN and (kind := plain_kind_of(after)):
                     change.is_plain = not change.before or plain_kind_of(change.before) == kind
             else:
                 operations.append(DeleteRow(_TABLE, storage_key))

@@ -24,7 +24,7 @@ from dynamo.api.memory.sizes import ValueSizes
 from dynamo.api.memory.work_queue import Lease
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Key
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
 from dynamo.node.requests.phases import QUEUED, ROUTED
 from dynamo.node.requests.reads.quorum_read import MemoryNeeded
@@ -81,7 +81,9 @@ class MemoryGate:
             request.reserve_for_value = self._try_reserve
         try:
             while True:
-                if size_bytes >= SLOW_PATH_BYTES_MIN and not self._try_reserve(request, size_bytes):
+                if size_bytes >= LARGE_STATE_BYTES_MIN and not self._try_reserve(
+                    request, size_bytes
+                ):
                     await self._wait(request, size_bytes)
                 try:
                     return await execute(request)

@@ -6,7 +6,7 @@ A replica stores the sizes of its large objects. Other nodes remember the sizes 
 from typing import Final
 
 from dynamo.core.ids import Key
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.storage.large_objects import LargeObjectSummaries
 
 KEYS_MAX: Final = 4096
@@ -31,7 +31,7 @@ class ValueSizes:
     def record(self, key: Key, encoded: bytes, size_bytes: int) -> None:
         """Note a key's current size. Beyond `KEYS_MAX`, the oldest key is forgotten."""
         self.seen.pop(key, None)
-        if size_bytes >= SLOW_PATH_BYTES_MIN and encoded not in self.stored:
+        if size_bytes >= LARGE_STATE_BYTES_MIN and encoded not in self.stored:
             self.seen[key] = size_bytes
             if len(self.seen) > KEYS_MAX:
                 del self.seen[next(iter(self.seen))]

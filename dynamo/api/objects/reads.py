@@ -27,7 +27,7 @@ from dynamo.core.ids import Key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.core.watches.limits import EVENT_BYTES_MAX
 from dynamo.errors import (
     DynamoError,
@@ -250,7 +250,7 @@ class ObjectReads:
             properties = self._properties(*request.key[:2])
             if self.level >= CAUSAL_DEFAULT_LEVEL and not properties.datatype:
                 view = structs.replace(view, context=mark_as_counter(view.context))
-        if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self.sizes.seen:
+        if request.size_bytes >= LARGE_STATE_BYTES_MIN or request.key in self.sizes.seen:
             self.sizes.record(request.key, request.encoded, request.size_bytes)
         if not is_counted:
             return view
@@ -283,7 +283,7 @@ class ObjectReads:
             if request.query_results is None
             else request.query_results.found
         )
-        if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self.sizes.seen:
+        if request.size_bytes >= LARGE_STATE_BYTES_MIN or request.key in self.sizes.seen:
             self.sizes.record(request.key, request.encoded, request.size_bytes)
         if content is not None:
             self._counters.read_hits += 1

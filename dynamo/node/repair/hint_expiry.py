@@ -25,7 +25,7 @@ from typing import Final
 
 from dynamo.core.encoding.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.errors import Corrupted, DynamoError, Overloaded
 from dynamo.node.calls import Send, call, in_background, send_state
 from dynamo.node.context import NodeContext
@@ -215,7 +215,9 @@ class HintExpiry(Part):
         if state is None:
             return
         clock = clock_of(state)
-        is_small = len(state) < SLOW_PATH_BYTES_MIN and (target, key) not in self._hints.large.rows
+        is_small = (
+            len(state) < LARGE_STATE_BYTES_MIN and (target, key) not in self._hints.large.rows
+        )
         del state  # it may be large, and usually only the clock is needed
         for node in others:
             # Trust equal vector clocks only for a small value. For a large one, a node reports the

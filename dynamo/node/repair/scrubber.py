@@ -18,7 +18,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError, StorageError
 from dynamo.node.calls import await_commit
@@ -301,7 +301,7 @@ class Scrubber(Part):
         state, is_right = await self._run_step(self._inspect, key)
         for check in self.on_object:
             await check(key, state)
-        if state is not None and len(state) >= SLOW_PATH_BYTES_MIN:
+        if state is not None and len(state) >= LARGE_STATE_BYTES_MIN:
             await asyncio.sleep(0)  # without a valid summary, it was read on the event loop
         if is_right:
             return

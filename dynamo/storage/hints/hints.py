@@ -22,7 +22,7 @@ from typing import Final, Literal, NamedTuple
 from dynamo.core.encoding.codec import clock_of, decode_siblings, has_one_sibling
 from dynamo.core.hints.held_keys import HeldKeys
 from dynamo.core.ids import NodeId, decode_key
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN, SPARE_ROOM_ROW_BYTES_MAX
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN, SPARE_ROOM_ROW_BYTES_MAX
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError, if_unused
 from dynamo.storage.commits import fits_in_queue
 from dynamo.storage.engine import Engine, Operation, PutRow
@@ -470,7 +470,7 @@ class HintStore(HintReader):
         if row != before:
             batch.changes.append(HintChange(before, row))
             batch.operations += replace_hint_operations(storage_key, before, row, state)
-            if row is not None and row.size_bytes >= SLOW_PATH_BYTES_MIN:
+            if row is not None and row.size_bytes >= LARGE_STATE_BYTES_MIN:
                 batch.large_states.append((row, state))
         return taken
 

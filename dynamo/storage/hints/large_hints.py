@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.summaries import summarize
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.hints.hint_totals import HintChange
 
@@ -17,7 +17,7 @@ Name = tuple[NodeId, bytes]
 
 
 class LargeHints:
-    """The durable hints of at least `SLOW_PATH_BYTES_MIN`.
+    """The durable hints of at least `LARGE_STATE_BYTES_MIN`.
 
     Attributes:
         rows: the current row of each. Every change of a hint gives it a different row.
@@ -37,7 +37,7 @@ class LargeHints:
         for before, after in changes:
             if before is not None and self.rows:
                 self._forget_row(before)
-            if after is not None and after.size_bytes >= SLOW_PATH_BYTES_MIN:
+            if after is not None and after.size_bytes >= LARGE_STATE_BYTES_MIN:
                 self.forget((after.target, after.key))
                 self.rows[after.target, after.key] = after
 

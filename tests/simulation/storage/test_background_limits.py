@@ -9,7 +9,7 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import encode_key
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.errors import PeerLost, StaleEpoch
 from dynamo.node.anti_entropy import anti_entropy
 from dynamo.node.calls import DONE, await_commit
@@ -36,7 +36,7 @@ from tests.unit.storage.samples import A, B, state
 pytestmark = pytest.mark.simulation
 
 KEYS = [encode_key(key_of(f"k{number}")) for number in range(20)]
-LARGE_BYTES = SLOW_PATH_BYTES_MIN + 1  # too large to be compressed
+LARGE_BYTES = LARGE_STATE_BYTES_MIN + 1  # too large to be compressed
 LARGE = state(A, bytes(LARGE_BYTES))
 SMALL = state(B, b"small")
 QUIET = replace(
@@ -81,7 +81,7 @@ class LargeReads:
         engine.scan = lambda *arguments: [(key, self._note(row)) for key, row in scan(*arguments)]
 
     def _note(self, record):
-        if record and len(record) >= SLOW_PATH_BYTES_MIN:
+        if record and len(record) >= LARGE_STATE_BYTES_MIN:
             if not self._count:
                 asyncio.get_running_loop().call_soon(self._reset)
             self._count += 1

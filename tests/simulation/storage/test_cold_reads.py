@@ -10,7 +10,7 @@ import pytest
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.node.requests.scope import RequestScope
@@ -50,7 +50,7 @@ def large_reads(world, takes_s):
     return readers
 
 
-@pytest.mark.parametrize("size_bytes", [1, SLOW_PATH_BYTES_MIN, 2**21])
+@pytest.mark.parametrize("size_bytes", [1, LARGE_STATE_BYTES_MIN, 2**21])
 @pytest.mark.parametrize("at", ["n1", "n2", "n3", "n4"])
 def test_cold_read_and_overwrite_do_not_block_event_loop(at, size_bytes):
     async def scenario(world):
@@ -81,7 +81,7 @@ def test_large_cold_read_may_exceed_replica_timeout(at):
 def test_only_one_replica_reads_a_large_value():
     async def scenario(world):
         await world.start_all()
-        await put(world, "n1", KEY, "x", WRITE, bytes_min=SLOW_PATH_BYTES_MIN)
+        await put(world, "n1", KEY, "x", WRITE, bytes_min=LARGE_STATE_BYTES_MIN)
         reads = large_reads(world, READ_S)
         await get(world, "n2", KEY, ReadQuorum(n=3, r=3))
         assert reads == ["n2"]

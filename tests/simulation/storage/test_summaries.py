@@ -11,7 +11,7 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import term_query
 from dynamo.core.queries.rows import key_name_in_row
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.node.anti_entropy import anti_entropy
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.simulation
 BUCKET = Bucket(*key_of("k")[:2])
 NAMES = ["k1", "k2", "k3", "k" * 600]
 COLOURS = ["red", "blue"]
-LARGE_BYTES = SLOW_PATH_BYTES_MIN + 1  # too large to be compressed
+LARGE_BYTES = LARGE_STATE_BYTES_MIN + 1  # too large to be compressed
 FAILED_COMMIT_LOGS = ["failed to store a write", "failed to delete a delivered hint"]
 WARM = WorldOptions(nodes=3, partitions=8)
 COLD = replace(WARM, read_s=(0.001, 0.001))

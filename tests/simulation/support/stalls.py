@@ -12,7 +12,7 @@ from pathlib import Path
 
 import dynamo
 from chaos.simulation.process import process_of_context
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.storage.tables import Table
 from tests.simulation.support.checks import Violation
 
@@ -39,7 +39,7 @@ class Stalls:
 
         def watched_get(table, key):
             record = get(table, key)
-            if record and len(record) >= SLOW_PATH_BYTES_MIN and table in VALUE_TABLES:
+            if record and len(record) >= LARGE_STATE_BYTES_MIN and table in VALUE_TABLES:
                 note(table, "large")
             return record
 
@@ -47,7 +47,7 @@ class Stalls:
             rows = scan(table, *bounds, **options)
             if table in VALUE_TABLES:
                 for _, record in rows:
-                    if len(record) >= SLOW_PATH_BYTES_MIN:
+                    if len(record) >= LARGE_STATE_BYTES_MIN:
                         note(table, "large")
             return rows
 

@@ -5,7 +5,7 @@ import random
 
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import Actor, Key, encode_key
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.engine import PutRow
@@ -67,7 +67,7 @@ def objects_read_on_loop(engine):
     def note(table, rows):
         if table is Table.OBJECTS:
             storage_keys.extend(
-                key for key, record in rows if stalls or len(record) >= SLOW_PATH_BYTES_MIN
+                key for key, record in rows if stalls or len(record) >= LARGE_STATE_BYTES_MIN
             )
         stalls.clear()
 

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.encoding.codec import clock_of, encode_siblings
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.node.repair.summary_builder import SummaryBuilder
 from dynamo.storage import large_objects, object_reader, pages
@@ -37,7 +37,7 @@ from tests.unit.storage.samples import (
 )
 
 KEY = key(b"k")
-LARGE = state(A, bytes(SLOW_PATH_BYTES_MIN))
+LARGE = state(A, bytes(LARGE_STATE_BYTES_MIN))
 
 
 class WithTrees(Opened):

@@ -11,7 +11,7 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.placement import PlacementMember, first_placement
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.errors import BadRequest, Corrupted, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAgeCutoff, HintExpiry
@@ -206,9 +206,9 @@ async def test_two_primaries_on_one_machine_count_as_one(machines, left):
     assert await keeper.look() == left
 
 
-LARGE = state(A, bytes(SLOW_PATH_BYTES_MIN))
+LARGE = state(A, bytes(LARGE_STATE_BYTES_MIN))
 LARGE_AND_VALUE = encode_siblings(
-    decode_siblings(VALUE).merge(decode_siblings(state(B, bytes(SLOW_PATH_BYTES_MIN))))
+    decode_siblings(VALUE).merge(decode_siblings(state(B, bytes(LARGE_STATE_BYTES_MIN))))
 )
 with_large_copies = pytest.mark.parametrize(
     ("hint", "held"), [(LARGE, LARGE), (VALUE, LARGE_AND_VALUE)], ids=["large hint", "small hint"]

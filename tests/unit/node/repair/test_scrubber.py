@@ -13,7 +13,7 @@ from chaos.simulation.loop import simulate
 from chaos.simulation.world import until
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.merkle import digest_of
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.errors import StorageError
 from dynamo.node.pacing import Pacer
 from dynamo.node.repair import scrubber
@@ -48,7 +48,7 @@ def in_loop(
 @pytest.mark.parametrize("name", [KEYS[0], LONG[0]], ids=["short key", "long key"])
 def test_scrub_indexes_large_object_and_reads_it_off_event_loop(name) -> None:
     async def scenario(kept: Kept) -> None:
-        large = state(A, bytes(SLOW_PATH_BYTES_MIN))
+        large = state(A, bytes(LARGE_STATE_BYTES_MIN))
         await kept.merge(name, large)
         for storage_key, _ in kept.disk.scan(Table.META, b"large:", b"large;", 10):
             kept.disk.apply(DeleteRow(Table.META, storage_key))

@@ -5,14 +5,14 @@ import random
 
 import pytest
 
-from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
+from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, CommitWaiter, key, state, texts
 
 KEY = key(b"k")
-LARGE = state(A, bytes(SLOW_PATH_BYTES_MIN))
+LARGE = state(A, bytes(LARGE_STATE_BYTES_MIN))
 
 
 async def commit(change, *arguments):
