@@ -188,13 +188,23 @@ def test_stalled_disks_neither_shorten_nor_use_up_the_grace_period(stall_s):
     after_partition(scenario)
 
 
-def test_touch_waits_for_the_hints_of_its_coordinator():
+@pytest.mark.parametrize("query", ["", "&trace=true"])
+def test_touch_waits_for_the_hints_of_its_coordinator(query):
     async def scenario(key):
         slow_down(key, key.others, key.primaries[:1], delay_s=0.8)
-        reply = await key.ask(key.primaries[0], "POST", query="/touch?ttl_s=60")
+        reply = await key.ask(key.primaries[0], "POST", query=f"/touch?ttl_s=60{query}")
         assert reply.status in (200, 204)
 
     after_partition(scenario)
+
+
+@pytest.mark.parametrize("query", ["", "&trace=true"])
+def test_put_returns_the_siblings_that_are_still_hints(query):
+    async def scenario(key):
+        reply = await key.ask(key.primaries[0], "PUT", b"other", query=f"?returnbody=true{query}")
+        assert reply.status == 300
+
+    after_partition(scenario, b"siblings")
 
 
 @pytest.mark.parametrize("query", ["", "?trace=true"])
