@@ -1,9 +1,8 @@
 """Makes a client's key request reserve memory before it reads or writes a large value.
 
 A request for a large value always runs in a task, so the gate stands at the start of those tasks,
-and costs batched requests nothing.
- Only the node that received a request makes it wait, because queued requests from
-peers could deadlock.
+and costs batched requests nothing. Only the node that received a request makes it wait, because
+queued requests from peers could deadlock.
 
 A request never waits while it holds a state, which the proof in `node/tombstones/collector.py`
 forbids. A read that finds an unexpectedly large value discards its replies, waits, and starts

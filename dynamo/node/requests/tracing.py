@@ -89,10 +89,6 @@ class Trace:
         self._writes.append(recorder)
         return recorder
 
-    def cancel_read(self) -> None:
-        """Drop the record of a read that starts over, because a batch cannot carry its key."""
-        self._reads.pop()
-
     def record_bypass(self, node: NodeId, me: NodeId, probed_s: float) -> None:
         """Record that `node` was passed over as coordinator after a probe sent at `probed_s`."""
         self.stragglers.add(node)
