@@ -1,4 +1,4 @@
-"""A batch and the slow path give the same answers, and store the same bytes."""
+"""A batch and a task give the same answers, and store the same bytes."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Batches keep the slow path's guarantees while a primary is down."""
+"""Batches keep their guarantees while a primary is down."""
 
 import asyncio
 from dataclasses import replace
@@ -70,7 +70,7 @@ async def put_batch(world, keys, quorum, conflicts=Conflicts.SIBLINGS):
     return [one if isinstance(one, Exception) else None for one in await world.call("n1", send)]
 
 
-def slow_path_count(world):
+def task_count(world):
     return world.node("n1").coordinator.batcher.tasks_started
 
 
@@ -91,7 +91,7 @@ def test_hints_share_a_message(hint_messages):
     async def scenario(world):
         keys = keys_with(world, n2="n3")
         assert await put_batch(world, keys, W3) == [None] * 4
-        assert (len(hint_messages), slow_path_count(world)) == (1, 0)
+        assert (len(hint_messages), task_count(world)) == (1, 0)
         assert [hints(world, key) for key in keys] == [[("n2", "n3")]] * 4
         assert not misplaced_copies(world, keys)
         await world.start_all()
@@ -109,7 +109,7 @@ def test_acknowledgement_as_primary_does_not_count_for_a_rejected_hint():
         keys = keys_with(world, n2=None, n4=None) + keys_with(world, n2="n3")
         errors = await put_batch(world, keys, W3)
         assert [*map(type, errors)] == [type(None)] * 4 + [OutOfSpace] * 4
-        assert slow_path_count(world) == 4
+        assert task_count(world) == 4
 
     with_n3_down(scenario, nodes=4)
 
@@ -162,7 +162,7 @@ def test_full_hint_storage_on_the_coordinator_does_not_slow_writes():
     async def scenario(world):
         world.node("n1").stores.hints.quota.bytes_max = 1
         assert await put_batch(world, keys_with(world), W2) == [None] * 4
-        assert slow_path_count(world) == world.sum_counters()["hints_kept_by_coordinator"] == 0
+        assert task_count(world) == world.sum_counters()["hints_kept_by_coordinator"] == 0
 
     with_n3_down(scenario, nodes=3)
 
@@ -225,9 +225,9 @@ def test_large_collection_gets_its_hint_and_leaves_other_keys_in_the_batch():
             await asyncio.sleep(0.1)
             assert sum(node.stores.hints.counts.stored for node in world.running_nodes()) == stored
         assert world.node("n1").replica.chunks.exist
-        before = slow_path_count(world)
+        before = task_count(world)
         assert await put_batch(world, keys_with(world), W2) == [None] * 4
-        assert slow_path_count(world) == before
+        assert task_count(world) == before
 
     with_n3_down(scenario, nodes=3)
 

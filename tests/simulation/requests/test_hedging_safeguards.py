@@ -124,7 +124,7 @@ def test_paxos_write_is_not_relayed(messages):
         key = key_of("consistent/k")
         (first, *others), _ = await start(world, key)
         delay_links(world, first, others, 0.2)
-        path = f"{path_of(key)}?trace=true"  # traced writes take the slow path
+        path = f"{path_of(key)}?trace=true"
         assert (await HttpPorts(world).ask(first, "PUT", path, PLAIN, b"v")).status == 204
         assert RelayPut not in {message.kind for message in messages}
 

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.simulation
 OPTIONS = WorldOptions(nodes=5, partitions=8, weather=LatencyProfile(spike_share=0))
 
 
-@pytest.mark.parametrize("size_bytes", [10, 100_000], ids=["batched", "slow path"])
+@pytest.mark.parametrize("size_bytes", [10, 100_000], ids=["batched", "in a task"])
 def test_local_and_forwarded_requests_leave_no_reference_cycles(size_bytes):
     async def scenario(world):
         await world.start_all()
