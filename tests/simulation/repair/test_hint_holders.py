@@ -124,6 +124,7 @@ def test_node_with_only_slow_peers_serves_its_own_copy_in_time():
     [
         (b"default", "GET", "", 200),
         (b"default", "GET", "?trace=true", 200),
+        (b"default", "GET", "?sloppy_quorum=false", 200),
         (b"siblings", "DELETE", "", 204),
     ],
 )
@@ -144,16 +145,14 @@ def test_read_with_a_short_timeout_waits_out_a_stall():
     after_partition(scenario)
 
 
-@pytest.mark.parametrize(
-    ("bucket_type", "query"), [(b"siblings", ""), (b"default", "?sloppy_quorum=false")]
-)
-def test_other_reads_give_a_holder_no_grace_period(bucket_type, query):
+@pytest.mark.parametrize("query", ["", "?sloppy_quorum=false"])
+def test_other_reads_give_a_holder_no_grace_period(query):
     async def scenario(key):
         stall_holders(key, STALL_S)
         assert (await key.ask(key.primaries[0], "GET", query=query)).status == 404
         assert key.took_s < SLA_S
 
-    after_partition(scenario, bucket_type)
+    after_partition(scenario, b"siblings")
 
 
 def test_grace_period_belongs_to_the_holder():
