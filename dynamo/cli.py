@@ -51,22 +51,22 @@ _DECLARED_IN = {
     "delete": "dynamo.commands.key_commands:delete",
     "demo": "chaos.demo.cli:demo",
     "divergence": "dynamo.commands.divergence:divergence",
-    "dump": "dynamo.commands.dump:dump",
-    "export": "dynamo.commands.transfer.commands:export",
+    "dump": "dynamo.features.dumps.commands.dump:dump",
+    "export": "dynamo.features.dumps.commands.transfer.commands:export",
     "get": "dynamo.commands.key_commands:get",
     "gossip": "dynamo.commands.gossip:gossip",
     "grant": "dynamo.commands.users:grant",
     "hints": "dynamo.commands.hints:hints",
     "hll": "dynamo.commands.datatypes:hll",
-    "import": "dynamo.commands.transfer.commands:import_",
+    "import": "dynamo.features.dumps.commands.transfer.commands:import_",
     "keys": "dynamo.commands.buckets:keys",
     "locate": "dynamo.commands.key_commands:locate",
     "map": "dynamo.commands.datatypes:map_",
     "prepare": "dynamo.commands.prepare.command:prepare",
     "put": "dynamo.commands.key_commands:put",
-    "region": "dynamo.commands.regions:region",
+    "region": "dynamo.features.regions.commands.regions:region",
     "remove": "dynamo.commands.remove:remove",
-    "restore": "dynamo.commands.restore:restore",
+    "restore": "dynamo.features.dumps.commands.restore:restore",
     "revoke": "dynamo.commands.users:revoke",
     "set": "dynamo.commands.datatypes:set_",
     "status": "dynamo.commands.status:status",
@@ -74,7 +74,7 @@ _DECLARED_IN = {
     "top": "dynamo.commands.top:top",
     "touch": "dynamo.commands.key_commands:touch",
     "user": "dynamo.commands.users:user",
-    "watch": "dynamo.commands.watch:watch",
+    "watch": "dynamo.features.watches.commands.watch:watch",
 }
 """Lazily loaded commands, as "module:attribute". A module is imported when its command runs."""
 
@@ -433,7 +433,7 @@ def up(
     shared = None if config is None else load_shared(config)
     cluster = partial(LocalCluster, fresh=fresh, shared=shared, serves_redis=True, secure=secure)
     if regions is not None:
-        from dynamo.commands.up_regions import up_regions
+        from dynamo.features.regions.commands.up_regions import up_regions
 
         raise SystemExit(
             up_regions(

@@ -24,6 +24,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
+from dynamo.features.redis.server.server import RespServer
 from dynamo.http.server.server import HttpServer
 from dynamo.local.processes import (
     REMOVED_STATUS,
@@ -46,9 +47,8 @@ from dynamo.process.standard_streams import (
     install_background_writers,
     print_line,
 )
-from dynamo.resp.server import RespServer
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.regions.wire import RegionWire, region_wire
+from dynamo.rpc.region_wire import RegionWire, region_wire
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings import advice, variables
 from dynamo.settings.repair_switches import RepairSwitches, SwitchFactory

@@ -8,10 +8,10 @@ from typing import Final
 
 from chaos.simulation.world import Machine, World
 from dynamo.core.ids import Address
+from dynamo.features.redis.server.server import RespServer
 from dynamo.http.server.server import HttpServer
 from dynamo.net.listener import Listener
 from dynamo.net.open_files import CLIENTS_MOST
-from dynamo.resp.server import RespServer
 from dynamo.rpc.wire import ListeningPort, Wire
 
 HTTP_PORT: Final = 8098

@@ -24,14 +24,14 @@ from chaos.simulation.world import World
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.bulk.bulk import BulkRequestBody, from_json
 from dynamo.core.bulk.transactions import TransactionItem, TransactionResponseBody
-from dynamo.core.commands.replies import Failure
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Key, encode_key
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError
+from dynamo.features.redis.rules.replies import Failure
+from dynamo.features.redis.server.commands.catalogue import key_arguments_of
+from dynamo.features.redis.server.commands.table import find_command
+from dynamo.features.redis.server.parser import CommandLimits, MalformedCommand, Parser
 from dynamo.http.paths import DATA_PATHS
-from dynamo.resp.commands.catalogue import key_arguments_of
-from dynamo.resp.commands.table import find_command
-from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
 
 NO_REPLY: Final = "no reply"
 

@@ -39,7 +39,7 @@ from dynamo.errors import StartupError
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.rpc.frames import FRAME_BYTES_MAX
-from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
+from dynamo.rpc.region_wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
 from dynamo.storage.disk.lineage import MemoryLineageStore

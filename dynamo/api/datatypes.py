@@ -10,7 +10,6 @@ from dynamo.api.contexts import context_for_key, key_hash_for
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import ObjectService
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
-from dynamo.core.commands.scripts import require_scripts_within_size
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import plain_object_placeholder
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, MemberQueryResult
@@ -30,6 +29,7 @@ from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.versioning.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown, QuorumError
+from dynamo.features.redis.rules.scripts import require_scripts_within_size
 from dynamo.node.extensions.updates.coordinator import AppliedUpdate
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node

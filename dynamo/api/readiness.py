@@ -20,12 +20,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from dynamo.api.admin import AdminReports
-from dynamo.api.databases import DATABASES, DatabaseService
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Bucket, NodeId, encode_bucket, type_prefix
 from dynamo.core.reports.node_health import Quorums
 from dynamo.core.reports.quorum_rules import count_served_partitions
 from dynamo.errors import DynamoError, NotReady
+from dynamo.features.redis.api.databases import DATABASES, DatabaseService
 from dynamo.node.node import Node
 from dynamo.node.reports.single_flight import SingleFlight
 

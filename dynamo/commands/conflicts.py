@@ -11,10 +11,10 @@ from dynamo.client.conflicts import why_no_conflicts
 from dynamo.client.errors import Denied
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncBucketClient
-from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import as_one_line, escape_unprintable
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
+from dynamo.features.dumps.commands.dump_requests import ProgressLine
 
 _BAR_COLUMNS: Final = 20
 

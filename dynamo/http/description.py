@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core.support.error_codes import ErrorCode
+from dynamo.features.watches.http import schemas as watches
 from dynamo.http.openapi.answers import HEADERS, RESPONSES
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.openapi.parts import Json
@@ -19,7 +20,6 @@ from dynamo.http.openapi.schemas import (
     reports,
     server,
     texts,
-    watches,
 )
 from dynamo.http.routes.route import TAGS
 from dynamo.http.routes.table import ROUTES

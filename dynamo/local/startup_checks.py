@@ -167,7 +167,7 @@ def _check_connections(
             )
         )
     if config.link_port and not (config.certs_dir or is_loopback(config.rpc_host)):
-        from dynamo.rpc.regions.wire import region_wire  # a supervisor needs no other part of `rpc`
+        from dynamo.rpc.region_wire import region_wire  # a supervisor needs no other part of `rpc`
 
         with found.collecting():
             region_wire(config, None)

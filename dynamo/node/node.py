@@ -30,7 +30,7 @@ from dynamo.node.tasks import wait_for_event
 from dynamo.node.tombstones.hidden_values import sweep_hidden_values
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.frames import FRAME_BYTES_MAX
-from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
+from dynamo.rpc.region_wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.settings.repair_switches import RepairSwitches
 from dynamo.settings.schema import ClusterConfig, NodeConfig, with_safe_timeout

@@ -10,7 +10,6 @@ from itertools import pairwise
 from time import thread_time
 from types import SimpleNamespace
 
-from dynamo.commands.transfer.collection_spool import spool_collection
 from dynamo.core.chunks.chunk import chunk_id_of, decode_chunk
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunkWorkspace, WorkSliceExceeded
@@ -22,6 +21,7 @@ from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Dot
 from dynamo.core.versioning.siblings import EMPTY
+from dynamo.features.dumps.commands.transfer.collection_spool import spool_collection
 from dynamo.serve import GARBAGE_OBJECTS_MIN
 from dynamo.storage.chunks.key_chunks import SLICE_CHUNKS
 from tests.benchmarks.figures import tell

@@ -42,7 +42,7 @@ from pathlib import Path
 import uvloop
 
 from dynamo.bench.schedule import PlannedRequest
-from dynamo.core.watches.limits import WATCHES_MAX
+from dynamo.core.watch_limits import WATCHES_MAX
 from dynamo.local.node_process import COMMAND
 from tests.benchmarks.availability import ConnectionPool
 from tests.benchmarks.figures import memory_mb, percentile, tell

@@ -29,12 +29,12 @@ from dynamo.api.fairness import delayed_writes, waits
 from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
 from dynamo.api.memory.buffers import Reservation
 from dynamo.commands.samples import read_sample
+from dynamo.features.redis.server import plans, session
+from dynamo.features.redis.server.commands.command import TIMEOUT_S
+from dynamo.features.redis.server.server import RespServer
 from dynamo.http.server.connection import HALF_CLOSED_S_MAX
 from dynamo.http.server.server import HttpServer
 from dynamo.node.requests.key_request import WriteRequest
-from dynamo.resp import plans, session
-from dynamo.resp.commands.command import TIMEOUT_S
-from dynamo.resp.server import RespServer
 from dynamo.system.sockets import LINGER_RESET, has_hung_up
 from tests.support import http_client, redis_client
 from tests.support.processes import eventually

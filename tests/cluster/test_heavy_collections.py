@@ -14,9 +14,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from dynamo.features.redis.server.commands.table import COMMANDS
 from dynamo.http.routes.table import ROUTES
 from dynamo.local.cluster import LocalCluster
-from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.unharmed import private_bytes, require_unharmed
 from tests.search import sized
 from tests.support import http_client as http

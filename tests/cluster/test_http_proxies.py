@@ -12,10 +12,10 @@ import pytest
 import pytest_asyncio
 
 from dynamo import JSON, Client, DynamoError
-from dynamo.api.watches.service import HEARTBEAT_S
 from dynamo.client.errors import ConditionFailed
 from dynamo.commands.samples import read_sample
 from dynamo.core.values import Value
+from dynamo.features.watches.api.service import HEARTBEAT_S
 from tests.search import sized
 from tests.support.forked_cluster import ForkedCluster
 from tests.support.http_proxies import MANUAL, PROXIES, proxy_process, running_proxy

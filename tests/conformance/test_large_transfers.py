@@ -10,13 +10,13 @@ from unittest.mock import patch
 
 import pytest
 
-from dynamo.commands.transfer.collection_spool import SpooledCollection
-from dynamo.commands.transfer.instants import parse_timestamp_s
-from dynamo.commands.transfer.large_keys import LargeKeyTransfer
-from dynamo.commands.transfer.pacing import ImportPacer
 from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.members import selector
 from dynamo.core.ids import Dot
+from dynamo.features.dumps.commands.transfer.collection_spool import SpooledCollection
+from dynamo.features.dumps.commands.transfer.instants import parse_timestamp_s
+from dynamo.features.dumps.commands.transfer.large_keys import LargeKeyTransfer
+from dynamo.features.dumps.commands.transfer.pacing import ImportPacer
 from tests.conformance.redis.import_servers import both
 from tests.unit.commands.running import run
 
@@ -117,7 +117,7 @@ async def test_slow_large_key_does_not_extend_ttl_of_other_keys(tmp_path, monkey
     records = [{"key": "object", "value": "", "object": True}, {"key": "text", "value": ""}]
     records += [{"key": key, "value": [member], **part} for key in "st" for member in "ab"]
     file.write_text("\n".join(json.dumps(one | {"expires_at": at_s}) for one in records))
-    monkeypatch.setattr("dynamo.commands.transfer.importer.PAGES_AT_ONCE", 1)
+    monkeypatch.setattr("dynamo.features.dumps.commands.transfer.importer.PAGES_AT_ONCE", 1)
     async with both(tmp_path, wall_ms=lambda: round(1000 * time.time())) as at:
         for verb in ["import"], ["export", "--overwrite"]:
             done = await run(at, *verb, "0", str(file), "--type", "redis")
@@ -205,7 +205,7 @@ async def test_rate_covers_copying_verifying_and_chunks(tmp_path, monkeypatch):
 async def test_progress_is_shown_within_a_large_collection(tmp_path, monkeypatch):
     monkeypatch.setattr(ImportPacer, "wait_to_send", lambda _, keys: None)
     clock = SimpleNamespace(monotonic=itertools.count(step=10).__next__)
-    monkeypatch.setattr("dynamo.commands.dump_requests.time", clock)
+    monkeypatch.setattr("dynamo.features.dumps.commands.dump_requests.time", clock)
     async with both(tmp_path) as at:
         await at.old.ask("SADD", "s\x1b", *NAMES)
         done = await at.imports("--rate", "8")

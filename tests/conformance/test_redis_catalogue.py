@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.resp.commands.table import COMMANDS
+from dynamo.features.redis.server.commands.table import COMMANDS
 from tests.conformance.redis.real_server import redis_server
 from tests.support.redis_client import connected, front_end
 

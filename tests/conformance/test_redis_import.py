@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from dynamo.commands.transfer.from_redis.discovery import TopologyDiscovery
-from dynamo.commands.transfer.from_redis.url import parse_url
+from dynamo.features.dumps.commands.transfer.from_redis.discovery import TopologyDiscovery
+from dynamo.features.dumps.commands.transfer.from_redis.url import parse_url
 from tests.conformance.redis.import_servers import both
 from tests.conformance.redis.real_server import redis_server
 

@@ -9,10 +9,10 @@ from random import Random
 
 import pytest
 
-from dynamo.core.commands.replies import Failure, encode
 from dynamo.core.datatypes.operations import Script
 from dynamo.core.support.work_units import WorkCounter
-from dynamo.lua.sandbox import Sandbox
+from dynamo.features.redis.lua.sandbox import Sandbox
+from dynamo.features.redis.rules.replies import Failure, encode
 from tests.conformance.redis.real_server import redis_server
 from tests.search import SEARCH, sized
 

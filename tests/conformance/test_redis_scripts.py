@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from dynamo.core.commands.scripts import script_sha1
+from dynamo.features.redis.rules.scripts import script_sha1
 from tests.conformance.redis.real_server import redis_server
 from tests.conformance.redis.record_edges import (
     COMPARE,

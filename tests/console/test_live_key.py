@@ -7,7 +7,7 @@ from msgspec import Raw
 from playwright.async_api import expect
 
 from dynamo.core.bulk.transfers import RedisWrite, RedisWriteBatch
-from dynamo.core.dumps.contents import encode
+from dynamo.features.dumps.rules.contents import encode
 from tests.console.browser import WAIT_MS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]

@@ -7,7 +7,7 @@ from base64 import b64decode
 
 import pytest
 
-from dynamo.core.dumps.frames import FrameReader
+from dynamo.features.dumps.rules.frames import FrameReader
 from tests.deployment.application import Application
 from tests.deployment.guide import FRONTS, booted, replace_first_machine, run_section
 from tests.deployment.hosts import until

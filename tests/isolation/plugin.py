@@ -104,5 +104,5 @@ def _run_phase(item):
 
 def _extend_script_limit():
     """Charge less for a second of CPU. A slower clock would not do, since Lua reads its own."""
-    sandbox = import_module("dynamo.lua.sandbox")  # not before `disinherit`
+    sandbox = import_module("dynamo.features.redis.lua.sandbox")  # not before `disinherit`
     return mock.patch.object(sandbox, "_STEPS_PER_S", sandbox._STEPS_PER_S // _SCRIPT_PATIENCE)

@@ -16,7 +16,7 @@ from dynamo.core.encoding.codec import consistent_version_of
 from dynamo.core.ids import Dot
 from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import OutcomeUnknown
-from dynamo.node.extensions.coverage import dump_restorer
+from dynamo.features.dumps.node import dump_restorer
 from dynamo.node.extensions.paxos import modes
 from dynamo.node.extensions.updates import objects as object_updates
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator

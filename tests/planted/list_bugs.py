@@ -1,9 +1,9 @@
 """Planted bugs in queues (see `bugs.py`)."""
 
-from dynamo.api import operations, pops
 from dynamo.core.datatypes.lists import ListEditor
 from dynamo.core.datatypes.operations import Pop
-from dynamo.node.extensions.blocking_pops.wait_queues import WaitQueues
+from dynamo.features.redis.api import operations, pops
+from dynamo.features.redis.node.blocking_pops.wait_queues import WaitQueues
 from tests.planted.replacing import replaced
 
 

@@ -5,7 +5,6 @@ from contextlib import contextmanager
 
 from msgspec.structs import replace
 
-from dynamo.api.read_order import ReadRounds
 from dynamo.core.datatypes import updates
 from dynamo.core.expiry import expiry_times
 from dynamo.core.versioning.siblings import EMPTY
@@ -16,6 +15,9 @@ from dynamo.core.versioning.stamps import (
     term_of,
     timestamp_us_of,
 )
+from dynamo.features.redis.api.read_order import ReadRounds
+from dynamo.features.redis.server import plans, set_runs
+from dynamo.features.redis.server.write_order import BatchFootprint
 from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import Term, TermRegistry
@@ -23,8 +25,6 @@ from dynamo.node.extensions.updates import linearizable_reads, paxos_steps
 from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.stores.stores import Stores
-from dynamo.resp import plans, set_runs
-from dynamo.resp.write_order import BatchFootprint
 from dynamo.storage.promises import PaxosPromiseStore
 from tests.planted.replacing import replaced
 

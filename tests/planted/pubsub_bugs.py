@@ -1,10 +1,10 @@
 """Planted bugs in publish and subscribe (see `bugs.py`)."""
 
-from dynamo.core.commands.channels import ScriptChannels
-from dynamo.node.extensions.pubsub.batches import BatchSender
-from dynamo.node.extensions.pubsub.feed import SubscriptionFeed
-from dynamo.node.extensions.pubsub.table import SubscriptionTable
-from dynamo.resp.mailbox import SubscriberBuffer
+from dynamo.features.redis.node.pubsub.batches import BatchSender
+from dynamo.features.redis.node.pubsub.feed import SubscriptionFeed
+from dynamo.features.redis.node.pubsub.table import SubscriptionTable
+from dynamo.features.redis.rules.channels import ScriptChannels
+from dynamo.features.redis.server.mailbox import SubscriberBuffer
 from tests.planted.replacing import replaced
 
 

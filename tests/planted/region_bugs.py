@@ -9,15 +9,16 @@ from dynamo.core.regions import changes
 from dynamo.core.regions.facts import NodePauseActors, RegionFacts
 from dynamo.core.regions.region_config import Region, ShareStage
 from dynamo.core.versioning.actors import DotGenerator
-from dynamo.node.extensions.regions.actor_renewal import ActorRenewer
-from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.regions import RegionReplication
-from dynamo.node.extensions.regions.relay import TombstoneRelay
-from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
-from dynamo.node.extensions.regions.sending.anti_entropy import RegionAntiEntropy
-from dynamo.node.extensions.regions.sending.outbox import Outbox
-from dynamo.node.extensions.regions.sending.pieces import RegionStateTransfer
-from dynamo.node.extensions.regions.tombstone_collection import (
+from dynamo.features.regions.messages.requests import CollectionBlockers
+from dynamo.features.regions.node.actor_renewal import ActorRenewer
+from dynamo.features.regions.node.local_region import LocalRegion
+from dynamo.features.regions.node.regions import RegionReplication
+from dynamo.features.regions.node.relay import TombstoneRelay
+from dynamo.features.regions.node.rollback_guard import RollbackGuard
+from dynamo.features.regions.node.sending.anti_entropy import RegionAntiEntropy
+from dynamo.features.regions.node.sending.outbox import Outbox
+from dynamo.features.regions.node.sending.pieces import RegionStateTransfer
+from dynamo.features.regions.node.tombstone_collection import (
     CrossRegionClockPoller,
     CrossRegionTombstoneCheck,
 )
@@ -25,7 +26,6 @@ from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import state_clock_digest
 from dynamo.node.transfers.window import TrafficLane
-from dynamo.rpc.messages.regions import CollectionBlockers
 from dynamo.rpc.messages.tombstones import TombstoneClockPoll, TombstoneCollect
 from tests.planted.replacing import replaced
 from tests.planted.tombstone_bugs import takes_messages_however_old
@@ -309,7 +309,7 @@ def keeps_no_rollback_counters():
     """Nobody notices that a region's disks are from the past.
 
     Failure: a region running on outdated disks resurrects deleted values
-    (`node/extensions/regions/rollback_guard.py`).
+    (`features/regions/node/rollback_guard.py`).
     """
     return _instead(RollbackGuard, "remember_counter", lambda rollback_guard, region, counter: None)
 

@@ -1,8 +1,9 @@
 """Planted bugs in `dynamo restore --roll-back`."""
 
-from dynamo.core.dumps import decisions, roll_back, unfinished
+from dynamo.core.dumps import roll_back
 from dynamo.core.expiry import expiry_times
 from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.features.dumps.rules import decisions, unfinished
 from tests.planted.replacing import replaced
 
 

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from msgspec.structs import replace
 
-from dynamo.node.extensions.updates import script_runner
+from dynamo.features.redis.node import script_runner
 from tests.planted.replacing import replaced
 
 

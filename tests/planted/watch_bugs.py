@@ -4,18 +4,18 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from dynamo.api.watches import followed_keys
-from dynamo.api.watches.followed_keys import KeyFollower
-from dynamo.api.watches.topics import WatchTopics
-from dynamo.core.watches import key_states
-from dynamo.core.watches.interests import Interest
-from dynamo.core.watches.key_states import KeyProgress
-from dynamo.core.watches.pending_changes import PendingChanges
-from dynamo.http.resources import watches
-from dynamo.node.extensions.watches.hint_search import HintSearch
-from dynamo.node.extensions.watches.reporter import ChangeReporter
-from dynamo.node.extensions.watches.subscriber import ChangeSubscriber
-from dynamo.rpc.messages.watches import ChangeReport
+from dynamo.features.watches.api import followed_keys
+from dynamo.features.watches.api.followed_keys import KeyFollower
+from dynamo.features.watches.api.topics import WatchTopics
+from dynamo.features.watches.http import handlers as watches
+from dynamo.features.watches.messages import ChangeReport
+from dynamo.features.watches.node.hint_search import HintSearch
+from dynamo.features.watches.node.reporter import ChangeReporter
+from dynamo.features.watches.node.subscriber import ChangeSubscriber
+from dynamo.features.watches.rules import key_states
+from dynamo.features.watches.rules.interests import Interest
+from dynamo.features.watches.rules.key_states import KeyProgress
+from dynamo.features.watches.rules.pending_changes import PendingChanges
 from dynamo.storage.hints.hints import HintStore
 from tests.planted.replacing import replaced
 

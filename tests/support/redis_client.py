@@ -6,10 +6,10 @@ from dataclasses import dataclass
 
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket
+from dynamo.features.redis.server.server import RespServer
 from dynamo.http.server.clients import ClientConnections
 from dynamo.node.node import Node
 from dynamo.node.requests.key_request import WriteRequest
-from dynamo.resp.server import RespServer
 from tests.unit.http.nodes import HeldKeyRequests, running
 
 CLOSED = "(closed)"

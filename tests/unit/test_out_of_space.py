@@ -11,8 +11,8 @@ from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.requests import ClientRequest
 from dynamo.errors import in_plain_words, out_of_space
+from dynamo.features.redis.server import failures as resp
 from dynamo.http import failures as http
-from dynamo.resp import failures as resp
 from dynamo.rpc.failures import to_error, to_failed
 
 REASON = "no free space on n2"

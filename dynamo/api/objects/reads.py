@@ -28,7 +28,7 @@ from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
-from dynamo.core.watches.limits import EVENT_BYTES_MAX
+from dynamo.core.watch_limits import EVENT_BYTES_MAX
 from dynamo.errors import (
     DynamoError,
 )

@@ -18,7 +18,7 @@ from dynamo.client.watches.reported import NeededRead, ReportedStates
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.unread import UnreadEvents
 from dynamo.core.values import Value
-from dynamo.core.watches.limits import KEYS_MAX
+from dynamo.core.watch_limits import KEYS_MAX
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
 
 FIRST_PAUSE_S: Final = 0.25

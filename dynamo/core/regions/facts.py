@@ -2,10 +2,10 @@
 
 A region raises its *rollback counter* while it garbage-collects dead keys, and the other regions
 remember the counter. A region whose disks show a lower counter has been rolled back, as to a backup
-(`node/extensions/regions/rollback_guard.py`).
+(`features/regions/node/rollback_guard.py`).
 
 An *inner* actor is an actor id created after all nodes had stopped talking to a paused region. So
-the paused region has no value that this actor wrote (`node/extensions/regions/actor_renewal.py`).
+the paused region has no value that this actor wrote (`features/regions/node/actor_renewal.py`).
 """
 
 from collections.abc import Iterable, Mapping

@@ -11,7 +11,7 @@ from dynamo.api.readiness import FrontEnd
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.core.retries.limits import ATTEMPTS_MAX
-from dynamo.core.watches.limits import KEYS_MAX as WATCHED_KEYS_MAX
+from dynamo.core.watch_limits import KEYS_MAX as WATCHED_KEYS_MAX
 from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, component_ref
 from dynamo.http.openapi.schemas.bulk import KEPT_ITEM

@@ -5,6 +5,10 @@ from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.core.bulk import bulk, transfers
+from dynamo.features.dumps.http.dump_handlers import DumpHandlers
+from dynamo.features.dumps.http.transfer_handlers import ImportExportHandlers
+from dynamo.features.regions.http.handlers import RegionHandlers
+from dynamo.features.watches.http.handlers import WatchHandlers
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, StreamedReply
@@ -15,18 +19,14 @@ from dynamo.http.resources.buckets import BucketHandlers
 from dynamo.http.resources.bulk import BulkHandlers
 from dynamo.http.resources.cluster import ClusterChangeHandlers
 from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, DatatypeHandlers
-from dynamo.http.resources.dumps import DumpHandlers
 from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.http.resources.objects import ObjectHandlers
 from dynamo.http.resources.queries import QueryHandlers
 from dynamo.http.resources.ranges import RangeHandlers
-from dynamo.http.resources.regions import RegionHandlers
 from dynamo.http.resources.server_info import ServerInfoHandlers
 from dynamo.http.resources.transactions import TransactionHandlers
-from dynamo.http.resources.transfers import ImportExportHandlers
 from dynamo.http.resources.users import UserHandlers
 from dynamo.http.resources.versions import VersionHandlers
-from dynamo.http.resources.watches import WatchHandlers
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
 """The largest request body with bucket properties.

@@ -2,20 +2,20 @@
 
 from typing import Final
 
+from dynamo.features.dumps.http import dump_routes as dumps
+from dynamo.features.dumps.http import transfer_routes as transfers
+from dynamo.features.regions.http import routes as regions
+from dynamo.features.watches.http import routes as watches
 from dynamo.http.routes import (
     admin,
     buckets,
     bulk,
     datatypes,
-    dumps,
     objects,
-    regions,
     server,
     transactions,
-    transfers,
     users,
     versions,
-    watches,
 )
 
 ROUTES: Final = (

@@ -13,7 +13,7 @@ No older release ever gets a message or a value of the new level:
 4. A node that is new, or has an empty disk, prepares when it meets a prepared node, before it uses
    the connection. It therefore never admits an older release.
 5. A node that prepares closes its connections to other regions, and a handshake between regions
-   needs equal levels (`rpc/regions/handshake.py`).
+   needs equal levels (`features/regions/messages/handshake.py`).
 
 Every step can be repeated. If one is interrupted, the cluster keeps serving at its old feature
 level.

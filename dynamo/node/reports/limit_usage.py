@@ -8,7 +8,7 @@ from dynamo.core.buckets.property_registry import CHANGED_BUCKETS_MAX, REGISTRY_
 from dynamo.core.regions.region_config import NAME
 from dynamo.core.reports.metadata_limits import WARNING_PERCENT, MetadataLimit
 from dynamo.core.support.metrics import Gauge, Metric
-from dynamo.node.extensions.regions.local_region import REGION_CONFIG_BYTES_MAX
+from dynamo.features.regions.node.local_region import REGION_CONFIG_BYTES_MAX
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 

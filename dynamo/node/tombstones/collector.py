@@ -87,7 +87,7 @@ is older than the collection, or a machine that loses writes that its disk had c
 node must be started with an empty disk instead.
 
 Keys that are replicated to other regions need an extended proof
-(`node/extensions/regions/tombstone_collection.py`).
+(`features/regions/node/tombstone_collection.py`).
 
 It follows that a node that forwards a state read from a disk must do so within S, hold its key as
 in step 8, or keep the state on its own disk until it has arrived.

@@ -11,7 +11,7 @@ import sys
 from random import Random
 
 from dynamo.core.users.permissions import Permission
-from dynamo.resp.commands.table import COMMANDS
+from dynamo.features.redis.server.commands.table import COMMANDS
 from tests.conformance.redis.replay import play
 
 KEYS = ["{k}a", "{k}b", "{k}c"]

@@ -26,7 +26,7 @@ from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.watches import unread
 from dynamo.client.watches.reported import ReportedStates
 from dynamo.client.watches.watch import ReconnectingWatch
-from dynamo.core.watches import limits
+from dynamo.core import watch_limits as limits
 from tests.applications.running import passes, search_of
 from tests.search import SEARCH, sized
 

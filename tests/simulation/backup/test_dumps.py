@@ -15,19 +15,20 @@ from dynamo.core.buckets.property_rules import DEFAULTS
 from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
-from dynamo.core.dumps.contents import (
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.core.values import Value
+from dynamo.errors import LevelTooLow, NotReady, QuorumError, RequestError
+from dynamo.features.dumps.node import dump_reader
+from dynamo.features.dumps.rules.contents import (
     BucketEntry,
     DumpGaps,
     DumpOrigin,
     KeySelection,
     RestorePreparation,
 )
-from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.rebalancing.changes import MembershipChanges
-from dynamo.core.values import Value
-from dynamo.errors import LevelTooLow, NotReady, QuorumError, RequestError
-from dynamo.node.extensions.coverage import dump_reader, scans
+from dynamo.node.extensions.coverage import scans
 from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.records import partition_prefix, storage_key_of

@@ -7,8 +7,8 @@ import pytest
 
 from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.property_settings import DATABASES
-from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.core.ids import Bucket, Key
+from dynamo.features.dumps.rules.contents import RestorePageRequest
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.one_object import bodies, context_in, read, remove, write
 from tests.simulation.support.redis_clients import redis

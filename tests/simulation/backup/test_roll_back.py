@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.dumps.contents import DumpOrigin, KeySelection, RestoreKeysRequest
 from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
-from dynamo.node.extensions.coverage import dump_restorer
-from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
+from dynamo.features.dumps.node import dump_restorer
+from dynamo.features.dumps.node.dump_restorer import DumpRestorer
+from dynamo.features.dumps.rules.contents import DumpOrigin, KeySelection, RestoreKeysRequest
 from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.memory_engine import SimulatedDisk
 from tests.planted import roll_back_bugs

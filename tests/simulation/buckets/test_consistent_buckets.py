@@ -12,7 +12,6 @@ from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
-from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.core.encoding.codec import encode_siblings, encode_value, stamps_in
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.rebalancing.changes import MembershipChanges
@@ -21,6 +20,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, ConditionFailed, OutOfSpace, RequestError
+from dynamo.features.dumps.rules.contents import RestorePageRequest
 from dynamo.node.calls import await_commit
 from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig

@@ -11,12 +11,12 @@ from msgspec.structs import replace as replace_fields
 from chaos.simulation.world import until
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes import updates
-from dynamo.core.dumps.contents import DumpCursor, DumpPageRequest, KeySelection
-from dynamo.core.dumps.tries import ChunkOrderChecker
 from dynamo.core.ids import encode_key
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest, CodecError, NotReady
-from dynamo.node.extensions.chunks import dumps
+from dynamo.features.dumps.node import chunk_dumper as dumps
+from dynamo.features.dumps.rules.contents import DumpCursor, DumpPageRequest, KeySelection
+from dynamo.features.dumps.rules.tries import ChunkOrderChecker
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX
 from dynamo.storage.engine import DeleteRow
 from dynamo.storage.tables import Table

@@ -6,9 +6,9 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.api.databases import DATABASES
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries

@@ -7,9 +7,9 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo.api.databases import DATABASES
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import StorageError
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.stores.actor_tickets import ActorTokenHolder
 from dynamo.storage.actor_ticket import read_ticket, ticket_row
 from dynamo.storage.memory_engine import MemoryEngine

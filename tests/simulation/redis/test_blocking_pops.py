@@ -9,7 +9,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import until
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import PeerLost
-from dynamo.node.extensions.blocking_pops.wait_queues import LEASE_S, WaitQueues
+from dynamo.features.redis.node.blocking_pops.wait_queues import LEASE_S, WaitQueues
 from dynamo.rpc.messages.replicas import ForwardUpdate
 from dynamo.rpc.peers import Peers
 from dynamo.storage.tables import Table

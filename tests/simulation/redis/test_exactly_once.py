@@ -8,12 +8,12 @@ from itertools import count
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from dynamo.api import operations
-from dynamo.api.renames import RenameCommand
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
 from dynamo.errors import DynamoError
+from dynamo.features.redis.api import operations
+from dynamo.features.redis.api.renames import RenameCommand
 from tests.simulation.support.redis_clients import Error, RedisConnection, send
 from tests.simulation.support.redis_scenarios import KEY, THREE, run_command, story
 

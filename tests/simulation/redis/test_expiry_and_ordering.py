@@ -7,16 +7,16 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
-from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
-from dynamo.core.dumps.contents import DumpCursor, DumpPageRequest, KeySelection
 from dynamo.core.encoding.codec import stamps_in
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.core.versioning.stamps import latest_timestamp_us
 from dynamo.errors import NotReady
+from dynamo.features.dumps.rules.contents import DumpCursor, DumpPageRequest, KeySelection
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import copies_by_node, holders, primaries

@@ -10,9 +10,7 @@ import pytest
 from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.dumps.contents import KeySelection
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_bucket
 from dynamo.core.queries.query import term_query
@@ -20,6 +18,8 @@ from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady, QuorumError
+from dynamo.features.dumps.rules.contents import KeySelection
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.extensions.coverage import key_counter, scans
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.requests.scope import RequestScope

@@ -7,9 +7,9 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.errors import DeadlineExceeded
+from dynamo.features.redis.messages.pubsub import DeliverMessages
+from dynamo.features.redis.node.pubsub import feed
 from dynamo.node.calls import call
-from dynamo.node.extensions.pubsub import feed
-from dynamo.rpc.messages.pubsub import DeliverMessages
 from tests.planted import pubsub_bugs
 from tests.simulation.support.pubsub import counted, publish, subscribed, texts
 from tests.simulation.support.redis_clients import redis

@@ -11,10 +11,10 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from dynamo.api import operations
-from dynamo.api.databases import DATABASES
-from dynamo.api.read_order import ReadRounds
 from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.features.redis.api import operations
+from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.api.read_order import ReadRounds
 from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
 from dynamo.node.requests.reads.finality import Finality
 from tests.planted import ordering_bugs

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dynamo.api.databases import DATABASES
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.redis_scenarios import (
     cut_off,

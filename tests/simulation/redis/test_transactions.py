@@ -7,12 +7,12 @@ from itertools import cycle, pairwise
 import pytest
 
 from chaos.simulation.world import until
-from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.property_settings import SLOTS_PREFIX
 from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
 from dynamo.core.datatypes.locks import has_any_lock, slot_in, without_locks
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.extensions.transactions.attempt import LockConflict, TransactionAttempt
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.records import PARTITION_BYTES

@@ -14,9 +14,9 @@ from dynamo.core.datatypes.operations import Update
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.values import Value
-from dynamo.node.extensions.regions.link import RegionLink
+from dynamo.features.regions.node.link import RegionLink
 from dynamo.node.requests.scope import RequestScope
-from dynamo.rpc.regions.wire import PlainRegionWire
+from dynamo.rpc.region_wire import PlainRegionWire
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import JudgedWorld

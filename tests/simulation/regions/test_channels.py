@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut
-from dynamo.commands.region_status import region_problem_messages
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.errors import BadRequest
+from dynamo.features.regions.commands.region_status import region_problem_messages
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.pubsub import counted, publish, subscribed, texts
 from tests.simulation.support.sockets import RedisSocket

@@ -9,7 +9,7 @@ from chaos.simulation.world import until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.regions.region_config import ShareStage
 from dynamo.errors import DeadlineExceeded
-from dynamo.node.extensions.regions.sending import anti_entropy
+from dynamo.features.regions.node.sending import anti_entropy
 from dynamo.node.streaming.new_replicas import IncomingPartitionCopier
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
 

@@ -11,15 +11,19 @@ from chaos.simulation.world import until
 from dynamo.api.api import Api
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Delete, Script, SetText, Touch
-from dynamo.core.dumps.contents import KeySelection, RestoreKeysRequest, RestorePageRequest
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.users.changes import UserChange
 from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
+from dynamo.features.dumps.rules.contents import (
+    KeySelection,
+    RestoreKeysRequest,
+    RestorePageRequest,
+)
+from dynamo.features.regions.messages.requests import RegionPut, RegionSessionSearch
 from dynamo.node.membership.cluster_time import REPAIR_S
 from dynamo.rpc.messages.base import REQUESTS
-from dynamo.rpc.messages.regions import RegionPut, RegionSessionSearch
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions.globe import CARTS, cart, link_of, on_globe, options_of, redis

@@ -10,7 +10,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import until
 from dynamo.core.ids import encode_key
 from dynamo.errors import NotReady
-from dynamo.node.extensions.regions.sending import pieces
+from dynamo.features.regions.node.sending import pieces
 from tests.simulation.regions.globe import cart, link_of, on_globe, options_of
 from tests.simulation.swarm.regions.clients import RESIDENT
 

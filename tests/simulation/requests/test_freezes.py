@@ -6,7 +6,7 @@ import json
 import pytest
 
 from chaos.simulation.front_ends import REDIS_PORT
-from dynamo.resp.commands.command import TIMEOUT_S
+from dynamo.features.redis.server.commands.command import TIMEOUT_S
 from tests.simulation.support.ports import run_with_ports
 
 pytestmark = [pytest.mark.simulation]

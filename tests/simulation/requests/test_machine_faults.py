@@ -18,7 +18,7 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.errors import DeadlineExceeded, QuorumError
-from dynamo.node.extensions.regions.quorums import write_quorum_of
+from dynamo.features.regions.node.quorums import write_quorum_of
 from dynamo.node.extensions.space.replica_survey import nodes_have_all_ttl_extensions
 from dynamo.node.extensions.updates.takeover import TakeoverGuard
 from dynamo.settings.schema import ClusterConfig

@@ -8,12 +8,12 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.api.databases import DATABASES
-from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import QuorumError
+from dynamo.features.dumps.rules.contents import RestorePageRequest
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.storage.engine import DeleteRow
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, put, seen_in, shown_in

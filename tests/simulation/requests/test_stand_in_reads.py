@@ -6,10 +6,10 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import World, WorldOptions
-from dynamo.api.databases import DATABASES
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.quorums.replication import Replication
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.delete import DeleteResult

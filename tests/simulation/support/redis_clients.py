@@ -13,16 +13,16 @@ from dataclasses import dataclass
 from functools import partial
 
 from chaos.simulation.process import ProcessDied
-from dynamo.api.databases import DATABASES
 from dynamo.api.logins import ConnectionOrigin
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError
+from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.server.commands.command import RedisClient
+from dynamo.features.redis.server.session import RedisSession
 from dynamo.node.requests.scope import RequestScope
-from dynamo.resp.commands.command import RedisClient
-from dynamo.resp.session import RedisSession
 from dynamo.storage.memory_engine import SimulatedDisk
 from tests.simulation.support.calm import count_primaries, request_with_retries
 from tests.simulation.support.checks import Outcome, Violation

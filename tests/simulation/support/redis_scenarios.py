@@ -4,8 +4,8 @@ import asyncio
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Key
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world

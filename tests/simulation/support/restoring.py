@@ -6,16 +6,16 @@ from typing import NamedTuple
 from chaos.simulation.world import EPOCH_MS, World
 from dynamo.core.cluster.backups import BackupInterval
 from dynamo.core.cluster.lineage import ID_BYTES
-from dynamo.core.dumps.contents import (
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.ids import NodeId, decode_key
+from dynamo.errors import RequestError
+from dynamo.features.dumps.rules.contents import (
     DumpCursor,
     DumpPageRequest,
     KeySelection,
     RestorePageRequest,
     RestorePreparation,
 )
-from dynamo.core.encoding.codec import decode_siblings
-from dynamo.core.ids import NodeId, decode_key
-from dynamo.errors import RequestError
 from dynamo.storage.disk.lineage import MemoryLineageStore, detached_lineage
 from dynamo.storage.memory_engine import SimulatedDisk
 

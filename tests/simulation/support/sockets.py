@@ -4,10 +4,10 @@ import asyncio
 from collections import deque
 
 from chaos.simulation.process import ProcessDied
+from dynamo.features.redis.server.commands.command import ConnectionTotals
+from dynamo.features.redis.server.connection import RedisConnection
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.server import HttpServer
-from dynamo.resp.commands.command import ConnectionTotals
-from dynamo.resp.connection import RedisConnection
 from tests.simulation.support.redis_clients import Error
 from tests.support.redis_client import encode_command
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.world import WorldOptions, until
-from dynamo.api.databases import DATABASES
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.settings.schema import ClusterConfig
 from tests.planted import unseen_bugs
 from tests.simulation.support.redis_clients import Error, send

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dynamo.http.resources.watches import may_be_proxied
+from dynamo.features.watches.http.handlers import may_be_proxied
 from tests.simulation.support.watching import WatchConnection
 from tests.simulation.watches.scene import BUCKET, play
 

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from dynamo.core.watches import limits
+from dynamo.core import watch_limits as limits
 from tests.simulation.watches.scene import play
 
 pytestmark = pytest.mark.simulation

@@ -6,9 +6,9 @@ from unittest.mock import patch
 import pytest
 
 from chaos.simulation.links import Cut
-from dynamo.api.watches import followed_keys
-from dynamo.core.watches import pending_changes
 from dynamo.errors import DeadlineExceeded
+from dynamo.features.watches.api import followed_keys
+from dynamo.features.watches.rules import pending_changes
 from tests.planted import watch_bugs
 from tests.simulation.swarm.healing.faults import HandoffThrottle
 from tests.simulation.watches.scene import play

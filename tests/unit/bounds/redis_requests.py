@@ -3,7 +3,7 @@
 All name the key 1. Each database of `contents` has another kind of large value under it.
 """
 
-from dynamo.resp.session import WORDS_MAX
+from dynamo.features.redis.server.session import WORDS_MAX
 from tests.support.redis_client import encode_command
 
 END = b"$7\r\nthe end\r\n"

@@ -12,10 +12,10 @@ import pytest
 
 from dynamo.api import freezes
 from dynamo.core.datatypes import updates
+from dynamo.features.redis.server import connection, output, plans
+from dynamo.features.redis.server.commands.catalogue import CommandCatalogue
+from dynamo.features.redis.server.commands.table import COMMANDS
 from dynamo.node import work_budget
-from dynamo.resp import connection, output, plans
-from dynamo.resp.commands.catalogue import CommandCatalogue
-from dynamo.resp.commands.table import COMMANDS
 from tests.search import sized
 from tests.support.redis_client import front_end
 from tests.unit.bounds import http_requests, redis_requests

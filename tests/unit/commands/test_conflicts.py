@@ -4,9 +4,9 @@ import asyncio
 import json
 
 from dynamo import Client, SyncClient
-from dynamo.commands import dump_requests
 from dynamo.commands.conflicts import _ConflictPrinter
 from dynamo.core.bulk.bulk import BYTES_MAX
+from dynamo.features.dumps.commands import dump_requests
 from tests.support.http_client import serving
 from tests.unit.commands.asked import FakeNode
 from tests.unit.commands.running import run

@@ -18,11 +18,12 @@ from msgspec.structs import replace
 
 from dynamo.cli import main
 from dynamo.client.client import Client
-from dynamo.commands import dump_requests, restore_pages
-from dynamo.core.dumps.contents import BucketEntry, DumpCursor, DumpGaps
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.errors import NotReady
-from dynamo.node.extensions.coverage import dump_reader, dump_restorer, scans
+from dynamo.features.dumps.commands import dump_requests, restore_pages
+from dynamo.features.dumps.node import dump_reader, dump_restorer
+from dynamo.features.dumps.rules.contents import BucketEntry, DumpCursor, DumpGaps
+from dynamo.node.extensions.coverage import scans
 from dynamo.system.times import format_time
 from tests.support.http_client import serving
 from tests.unit.http.nodes import STARTED_AT_MS, running
@@ -304,7 +305,7 @@ async def test_dump_is_completed_but_fails_if_a_consistent_key_has_siblings(monk
             await source.bucket.put("torn", body)
         # The header after a restart with settings that make the type consistent.
         entries = [BucketEntry(b"default", b"", b'{"consistent": true}')]
-        monkeypatch.setattr("dynamo.api.dumps.bucket_entries_of", lambda *_: entries)
+        monkeypatch.setattr("dynamo.features.dumps.api.dumps.bucket_entries_of", lambda *_: entries)
         result = await source.run("dump", str(DUMP))
         assert result.exit_code == 1
         assert "default/b/torn" in result.stderr

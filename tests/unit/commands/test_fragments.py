@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from dynamo.commands.transfer import fragments
-from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.records import Record
 from dynamo.errors import BadRequest
+from dynamo.features.dumps.commands.transfer import fragments
+from dynamo.features.dumps.commands.transfer.lines import BadLine
+from dynamo.features.dumps.commands.transfer.records import Record
 
 LONG = Record("k", value_base64=bytes(range(250)), content_type="a/b", siblings=2, parts=3)
 

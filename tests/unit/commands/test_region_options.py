@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from dynamo.client.errors import Denied
 from dynamo.client.regions import RegionAdmin
-from dynamo.commands.regions import region
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus
+from dynamo.features.regions.commands.regions import region
 
 
 @pytest.mark.parametrize("names", [("carts", ""), ("", "b")])

@@ -21,10 +21,10 @@ from dynamo.client.client import Client
 from dynamo.core.bulk import bulk, transfers
 from dynamo.core.chunks.workspace import LEAF_BYTES
 from dynamo.core.datatypes.updates import MEMBERS_MAX
-from dynamo.core.dumps.counts import KEY_ITEMS_MAX
 from dynamo.core.encoding import codec, compression
 from dynamo.core.values import Value
-from dynamo.node.extensions.chunks import dumps as chunk_dumps
+from dynamo.features.dumps.node import chunk_dumper as chunk_dumps
+from dynamo.features.dumps.rules.counts import KEY_ITEMS_MAX
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
 from dynamo.settings.schema import ClusterConfig
 from tests.support.http_client import serving
@@ -267,9 +267,9 @@ async def test_round_trip_preserves_values(kind, contents, tmp_path):
 
 @pytest.mark.parametrize("name", ["siblings", "hash"])
 async def test_round_trip_preserves_values_longer_than_a_line(name, monkeypatch, tmp_path):
-    monkeypatch.setattr("dynamo.commands.transfer.lines.LINE_CHARS_MAX", 2000)
-    monkeypatch.setattr("dynamo.commands.transfer.fragments.VALUE_CHARS_MAX", 1500)
-    monkeypatch.setattr("dynamo.commands.transfer.fragments.FRAGMENT_BYTES", 1000)
+    monkeypatch.setattr("dynamo.features.dumps.commands.transfer.lines.LINE_CHARS_MAX", 2000)
+    monkeypatch.setattr("dynamo.features.dumps.commands.transfer.fragments.VALUE_CHARS_MAX", 1500)
+    monkeypatch.setattr("dynamo.features.dumps.commands.transfer.fragments.FRAGMENT_BYTES", 1000)
     await check_round_trips(KINDS[name], sized([3000], text, binary, control_characters), tmp_path)
 
 

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from dynamo import TEXT, Client
 from dynamo.cli import main
-from dynamo.commands.transfer import importer
+from dynamo.features.dumps.commands.transfer import importer
 from dynamo.terminal.output_files import open_output
 from dynamo.tls.names import NODE_FILE
 from tests.support.http_client import serving

@@ -11,9 +11,9 @@ import pytest
 
 from dynamo import TEXT, Client, RateLimited, Value
 from dynamo.client.errors import Lost, Unreachable
-from dynamo.commands.transfer import importer, retries
-from dynamo.commands.transfer.pacing import ImportPacer
-from dynamo.commands.transfer.requests import TransferClient
+from dynamo.features.dumps.commands.transfer import importer, retries
+from dynamo.features.dumps.commands.transfer.pacing import ImportPacer
+from dynamo.features.dumps.commands.transfer.requests import TransferClient
 from tests.support.http_client import serving
 from tests.unit.commands.running import run
 from tests.unit.http.nodes import add_members, running
@@ -259,7 +259,7 @@ async def test_import_with_rate_paces_small_pages(at, file, monkeypatch):
 
 async def test_slow_import_from_pipe_shows_progress(at, monkeypatch):
     clock = SimpleNamespace(monotonic=itertools.count(step=10).__next__)
-    monkeypatch.setattr("dynamo.commands.dump_requests.time", clock)
+    monkeypatch.setattr("dynamo.features.dumps.commands.dump_requests.time", clock)
     reading, writing = os.pipe()
     os.write(writing, b"key,value\na,1\nb,2\n")
     os.close(writing)

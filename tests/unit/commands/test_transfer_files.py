@@ -13,15 +13,19 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dynamo import Found, Value
-from dynamo.commands.transfer import json_lines, rows, tables
-from dynamo.commands.transfer.files import read_entries
-from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
-from dynamo.commands.transfer.json_lines import encode_json_line
-from dynamo.commands.transfer.lines import BadLine, read_numbered_lines
-from dynamo.commands.transfer.records import KeyValueFields, Record, records_of_siblings
-from dynamo.commands.transfer.redis_values import as_record_value, as_redis_value
-from dynamo.commands.transfer.tables import encode_row, escape_formula, header_row
 from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.features.dumps.commands.transfer import json_lines, rows, tables
+from dynamo.features.dumps.commands.transfer.files import read_entries
+from dynamo.features.dumps.commands.transfer.instants import format_timestamp, parse_timestamp_s
+from dynamo.features.dumps.commands.transfer.json_lines import encode_json_line
+from dynamo.features.dumps.commands.transfer.lines import BadLine, read_numbered_lines
+from dynamo.features.dumps.commands.transfer.records import (
+    KeyValueFields,
+    Record,
+    records_of_siblings,
+)
+from dynamo.features.dumps.commands.transfer.redis_values import as_record_value, as_redis_value
+from dynamo.features.dumps.commands.transfer.tables import encode_row, escape_formula, header_row
 
 CSV = 'key,value\nä,"1,5"\n007,"two\nlines"\n'
 JSONL = '{"key":"ä","value":"1,5"}\n{"key":"007","value":"two\\nlines"}\n'
@@ -199,7 +203,7 @@ def test_binary_hash_or_set_round_trips(held):
 
 
 def test_size_limit_applies_to_all_siblings_of_key(monkeypatch):
-    monkeypatch.setattr("dynamo.commands.transfer.records.ENTRY_BYTES_MAX", 250)
+    monkeypatch.setattr("dynamo.features.dumps.commands.transfer.records.ENTRY_BYTES_MAX", 250)
     two = f"a,{'x' * 80},2\n" * 2
     assert len(entries(f"key,value,siblings\n{two}{two}")) == 2
     with pytest.raises(BadLine, match="line 4"):

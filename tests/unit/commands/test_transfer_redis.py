@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo import Client, Value
-from dynamo.commands.transfer.requests import TransferClient
+from dynamo.features.dumps.commands.transfer.requests import TransferClient
 from tests.support.http_client import serving, serving_client
 from tests.support.redis_client import front_end
 from tests.unit.commands.running import run

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.cli import main
-from dynamo.commands.transfer.from_redis.url import parse_url
+from dynamo.features.dumps.commands.transfer.from_redis.url import parse_url
 
 
 @pytest.mark.parametrize(

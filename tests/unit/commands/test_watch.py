@@ -13,8 +13,8 @@ from aiohttp import web
 
 from dynamo.client.values import Context, Found
 from dynamo.client.watches.status import WatchStatus
-from dynamo.commands.watch_lines import JsonLines, ReadableLines
 from dynamo.core.values import Value
+from dynamo.features.watches.commands.watch_lines import JsonLines, ReadableLines
 from tests.unit.commands.asked import FakeNode, fake_node
 from tests.unit.commands.running import run
 

@@ -1,8 +1,8 @@
 """A sample key, actors and header for tests of dumps."""
 
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.dumps.contents import DumpHeader, DumpOrigin, KeySelection
 from dynamo.core.ids import Key, encode_key
+from dynamo.features.dumps.rules.contents import DumpHeader, DumpOrigin, KeySelection
 
 KEY = encode_key(Key(b"default", b"b", b"k"))
 A, B = b"a" * 8, b"b" * 8

@@ -12,10 +12,6 @@ from hypothesis import strategies as st
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence, Sketch, Text
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
-from dynamo.core.dumps import counts
-from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, DumpHeader, decode, encode
-from dynamo.core.dumps.decisions import RestoreRules, decide
-from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_siblings, encode_value
 from dynamo.core.encoding.packed_items import count_msgpack_items
@@ -23,6 +19,16 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import VALUE_ENTRIES_MAX, Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, CodecError
+from dynamo.features.dumps.rules import counts
+from dynamo.features.dumps.rules.contents import (
+    BUCKETS_MAX,
+    BucketEntry,
+    DumpHeader,
+    decode,
+    encode,
+)
+from dynamo.features.dumps.rules.decisions import RestoreRules, decide
+from dynamo.features.dumps.rules.states import validate_states
 from tests.unit.core.dump_samples import KEY, A, header_of
 
 PLAIN = Value(body=b"", content_type="a/b")

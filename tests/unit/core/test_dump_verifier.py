@@ -2,12 +2,12 @@
 
 import tracemalloc
 
-from dynamo.core.dumps.contents import CollectionChunkBatch, DumpCursor, DumpPage
-from dynamo.core.dumps.verifying import DumpVerifier
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
+from dynamo.features.dumps.rules.contents import CollectionChunkBatch, DumpCursor, DumpPage
+from dynamo.features.dumps.rules.verifying import DumpVerifier
 
 STATE = encode_siblings(EMPTY.write(b"a" * 8, encode_value(Value(body=b"v")), {}, 0))
 

@@ -15,19 +15,7 @@ from msgspec.structs import replace
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
-from dynamo.core.dumps import frames, safe_changes
-from dynamo.core.dumps.bucket_entries import bucket_entries_of
-from dynamo.core.dumps.buckets import plan_restore
-from dynamo.core.dumps.contents import (
-    BucketEntry,
-    DumpCursor,
-    DumpPage,
-    KeySelection,
-)
-from dynamo.core.dumps.decisions import RestoreRules, decide
-from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
 from dynamo.core.dumps.restoring import restore_key
-from dynamo.core.dumps.states import validate_states
 from dynamo.core.dumps.verdicts import OUTCOMES
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import values_with_expiry
@@ -38,6 +26,18 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import BadRequest, CodecError
+from dynamo.features.dumps.rules import frames, safe_changes
+from dynamo.features.dumps.rules.bucket_entries import bucket_entries_of
+from dynamo.features.dumps.rules.buckets import plan_restore
+from dynamo.features.dumps.rules.contents import (
+    BucketEntry,
+    DumpCursor,
+    DumpPage,
+    KeySelection,
+)
+from dynamo.features.dumps.rules.decisions import RestoreRules, decide
+from dynamo.features.dumps.rules.frames import FIRST_LINE, FrameReader, FrameWriter
+from dynamo.features.dumps.rules.states import validate_states
 from tests.unit.core.dump_samples import KEY, A, B, header_of
 
 PAGES = [

@@ -2,7 +2,6 @@
 
 import pytest
 
-from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding.codec import (
     consistent_version_of,
     decode_value,
@@ -19,6 +18,7 @@ from dynamo.core.objects.dead_keys import is_dead, tombstone_for
 from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.core.versioning.stamps import ballot_of_ordered_update, next_paxos_term, stamp_after
+from dynamo.features.dumps.rules.states import validate_states
 
 A, B = Actor(b"a" * 8), Actor(b"b" * 8)
 VERSION = Dot(A, 7)

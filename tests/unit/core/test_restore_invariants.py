@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import find_contradictions, known_property_names
 from dynamo.core.buckets.quorum_checks import excessive_quorums
-from dynamo.core.dumps.bucket_entries import bucket_entries_of
-from dynamo.core.dumps.buckets import plan_restore
-from dynamo.core.dumps.contents import KeySelection
-from dynamo.core.dumps.protections import keeps_siblings, was_reset
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest
+from dynamo.features.dumps.rules.bucket_entries import bucket_entries_of
+from dynamo.features.dumps.rules.buckets import plan_restore
+from dynamo.features.dumps.rules.contents import KeySelection
+from dynamo.features.dumps.rules.protections import keeps_siblings, was_reset
 from tests.search import SEARCH, sized
 from tests.unit.core.dump_samples import header_of
 

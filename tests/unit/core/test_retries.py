@@ -7,7 +7,6 @@ from msgspec import msgpack
 
 from dynamo.core.datatypes.operations import ReplaceObject, TouchObject
 from dynamo.core.dumps.restoring import restore_key
-from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding import codec
 from dynamo.core.ids import Actor, Dot, Key, encode_key
 from dynamo.core.objects.conflicts import visible_values
@@ -29,6 +28,7 @@ from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.conditions import ALWAYS, Mismatch
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import AttemptRejected, BadRequest
+from dynamo.features.dumps.rules.states import validate_states
 
 A, B = Actor(b"a" * 8), Actor(b"b" * 8)
 WINDOW_MS = 30_000

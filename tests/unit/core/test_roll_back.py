@@ -2,16 +2,16 @@
 
 from itertools import product
 
-from dynamo.core.dumps.contents import DumpOrigin, KeySelection
-from dynamo.core.dumps.decisions import RestoreRules, decide
-from dynamo.core.dumps.origins import completed_restore_fact, restored_until_ms
-from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import Bucket, Dot, Key, encode_key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
+from dynamo.features.dumps.rules.contents import DumpOrigin, KeySelection
+from dynamo.features.dumps.rules.decisions import RestoreRules, decide
+from dynamo.features.dumps.rules.origins import completed_restore_fact, restored_until_ms
+from dynamo.features.dumps.rules.states import validate_states
 
 A, B = b"a" * 8, b"b" * 8
 KEY = encode_key(Key(b"default", b"b", b"k"))

@@ -46,7 +46,7 @@ def test_invisible_character_in_settings_is_named(saved, stray, name):
 
 
 async def test_region_card_accepts_editor_encodings(saved, monkeypatch):
-    monkeypatch.setattr("dynamo.commands.regions._ask", Mock())
+    monkeypatch.setattr("dynamo.features.regions.commands.regions._ask", Mock())
     async with fake_node() as node:
         done = await run(node, "region", "add", str(saved(json.dumps(CARD, indent=1))))
     assert done.exit_code == 0, done.output

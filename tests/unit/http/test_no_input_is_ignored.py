@@ -13,7 +13,7 @@ from msgspec import Raw
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.bulk.transfers import RedisWrite, RedisWriteBatch
-from dynamo.core.dumps.contents import encode
+from dynamo.features.dumps.rules.contents import encode
 from dynamo.http.body import NO_BODY
 from dynamo.http.failures import WRITING
 from dynamo.http.openapi.answers import HEADERS

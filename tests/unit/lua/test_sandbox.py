@@ -7,12 +7,12 @@ import time
 import pytest
 from lupa import lua51
 
-from dynamo.core.commands.replies import Failure
-from dynamo.core.commands.scripts import STEPS_MAX
 from dynamo.core.datatypes.operations import Script
 from dynamo.core.support.work_units import WorkCounter
-from dynamo.lua.sandbox import BYTES_MAX, Sandbox
-from dynamo.resp.commands.handshake import REDIS_VERSION
+from dynamo.features.redis.lua.sandbox import BYTES_MAX, Sandbox
+from dynamo.features.redis.rules.replies import Failure
+from dynamo.features.redis.rules.scripts import STEPS_MAX
+from dynamo.features.redis.server.commands.handshake import REDIS_VERSION
 
 SANDBOX = Sandbox()  # one for all tests, as a node has one for all users
 LONG = "local s = string.rep('%s', 1.5e6) "

@@ -7,7 +7,6 @@ import pytest
 
 from dynamo import Client
 from dynamo.api import bulk
-from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.chunks import workspace
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
@@ -19,6 +18,7 @@ from dynamo.core.datatypes.versions import DatatypeVersion, encode_version, pack
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.extensions.collections import member_reads
 from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
 from dynamo.node.requests.reads.finality import Finality

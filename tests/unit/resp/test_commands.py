@@ -8,15 +8,15 @@ from unittest.mock import AsyncMock
 import pytest
 
 from dynamo.api import keys
-from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import Bucket, Key, generation_tag
 from dynamo.core.values import Value
 from dynamo.errors import NotReady, OutcomeUnknown, QuorumError
+from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.server import plans
+from dynamo.features.redis.server.commands.table import COMMANDS
 from dynamo.node.extensions.transactions import requests
 from dynamo.node.requests.scope import RequestScope
-from dynamo.resp import plans
-from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.replay import EDGES, differences
 from tests.search import SEARCH, sized
 from tests.support.batches import count_requests_without_tasks

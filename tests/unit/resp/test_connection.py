@@ -6,10 +6,10 @@ import pytest
 
 from dynamo.api.logins import ConnectionOrigin
 from dynamo.api.memory import buffers, disconnects
+from dynamo.features.redis.server import connection, input_memory
+from dynamo.features.redis.server.commands.command import RedisClient
+from dynamo.features.redis.server.session import WORDS_MAX, RedisSession
 from dynamo.http.server import clients
-from dynamo.resp import connection, input_memory
-from dynamo.resp.commands.command import RedisClient
-from dynamo.resp.session import WORDS_MAX, RedisSession
 from tests.support.redis_client import CLOSED, HeldUpdates, encode_command, front_end
 from tests.unit.http.nodes import until
 

@@ -1,7 +1,7 @@
 """Errors are counted, and rejected commands are logged and reported."""
 
 from dynamo.core.reports.health_summary import Severity
-from dynamo.resp.error_stats import CODES_MAX, LOGGED_REFUSALS_MAX, ErrorStats
+from dynamo.features.redis.server.error_stats import CODES_MAX, LOGGED_REFUSALS_MAX, ErrorStats
 from tests.support.redis_client import front_end
 
 TWO_KEYS = ("EVAL", "return 1", 2, "a", "b")

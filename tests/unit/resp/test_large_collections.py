@@ -6,9 +6,8 @@ from collections import Counter
 
 import pytest
 
-import dynamo.commands.transfer.commands  # noqa: F401  a later import would keep a patched limit
+import dynamo.features.dumps.commands.transfer.commands  # noqa: F401  a later import would keep a patched limit
 from dynamo import Client, Increment
-from dynamo.api.databases import DATABASES
 from dynamo.client.paths import key_report_path
 from dynamo.core.chunks import workspace
 from dynamo.core.datatypes import bulk, updates
@@ -16,6 +15,7 @@ from dynamo.core.datatypes.members import order, selector
 from dynamo.core.ids import Key
 from dynamo.core.reports import key_copies
 from dynamo.errors import BadRequest
+from dynamo.features.redis.api.databases import DATABASES
 from tests.support.http_client import serving, serving_client
 from tests.support.redis_client import front_end
 from tests.unit.commands.running import run

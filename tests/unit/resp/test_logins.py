@@ -7,8 +7,8 @@ from dynamo.api.password_checks import PasswordChecker
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import OF_CLUSTER, Grant, Permission
 from dynamo.errors import Overloaded
-from dynamo.resp import connection
-from dynamo.resp.commands.table import COMMANDS
+from dynamo.features.redis.server import connection
+from dynamo.features.redis.server.commands.table import COMMANDS
 from tests.support.redis_client import CLOSED, front_end
 from tests.unit.resp.users import DELETE, GET, PUT, user
 

@@ -5,8 +5,8 @@ from redis._parsers.helpers import parse_client_info, parse_info
 
 from dynamo.core.ids import Bucket
 from dynamo.core.users.permissions import Permission
+from dynamo.features.redis.server import activity
 from dynamo.node.reports import keyspace
-from dynamo.resp import activity
 from tests.support.redis_client import encode_command, front_end
 from tests.unit.http.nodes import until
 from tests.unit.resp.users import user

@@ -1,7 +1,7 @@
 """A small command cannot ask for a reply of any size or cost."""
 
 from dynamo.core.datatypes import updates
-from dynamo.resp import output
+from dynamo.features.redis.server import output
 from tests.support.redis_client import front_end
 
 MIB = 2**20

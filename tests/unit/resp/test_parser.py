@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.resp.parser import WORD_BYTES, CommandLimits, MalformedCommand, Parser
+from dynamo.features.redis.server.parser import WORD_BYTES, CommandLimits, MalformedCommand, Parser
 from dynamo.rpc.frames import encode_frame
 from tests.support.redis_client import encode_command
 

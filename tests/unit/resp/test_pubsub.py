@@ -4,12 +4,12 @@ import socket
 
 import pytest
 
-from dynamo.core.commands import channels
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.errors import BadRequest
-from dynamo.node.extensions.pubsub import broker, table
-from dynamo.resp import mailbox, output
+from dynamo.features.redis.node.pubsub import broker, table
+from dynamo.features.redis.rules import channels
+from dynamo.features.redis.server import mailbox, output
 from tests.support.redis_client import CLOSED, HeldUpdates, front_end
 from tests.unit.http.nodes import until
 

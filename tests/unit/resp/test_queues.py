@@ -6,12 +6,12 @@ import time
 import pytest
 
 from chaos.simulation.world import until
-from dynamo.api.databases import DATABASES
 from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant
-from dynamo.node.extensions.blocking_pops import waiters
-from dynamo.resp.commands.command import TIMEOUT_S
+from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.node.blocking_pops import waiters
+from dynamo.features.redis.server.commands.command import TIMEOUT_S
 from tests.support.redis_client import CLOSED, RespClient, front_end
 from tests.unit.http.nodes import HeldKeyRequests
 from tests.unit.resp.users import GET, PUT, user

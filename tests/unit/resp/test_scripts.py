@@ -4,10 +4,10 @@ import hashlib
 
 import pytest
 
-from dynamo.api import scripts
 from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
+from dynamo.features.redis.api import scripts
 from tests.support.redis_client import front_end
 
 COUNT = "return redis.call('incrby', KEYS[1], ARGV[1])"

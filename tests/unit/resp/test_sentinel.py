@@ -10,7 +10,7 @@ from dynamo.api.logins import ConnectionOrigin
 from dynamo.api.readiness import FrontEnd
 from dynamo.core.ids import Address, Bucket
 from dynamo.errors import BadRequest
-from dynamo.resp import connection, failover
+from dynamo.features.redis.server import connection, failover
 from tests.support.redis_client import CLOSED, front_end
 from tests.unit.http.nodes import add_members
 

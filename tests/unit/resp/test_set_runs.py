@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from dynamo.api.databases import DATABASES
 from dynamo.errors import OutcomeUnknown, QuorumError
-from dynamo.resp.set_runs import KEYS_MIN, SETS_MAX, RunThreshold
+from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.server.set_runs import KEYS_MIN, SETS_MAX, RunThreshold
 from tests.support.redis_client import CLOSED, encode_command, fail_updates, front_end
 from tests.unit.http.nodes import HeldKeyRequests, until
 

@@ -5,15 +5,15 @@ from random import Random
 
 import pytest
 
-from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.buckets.property_settings import REDIS_TYPE, SLOTS_BUCKET
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, QuorumError
+from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.server import plans
 from dynamo.node.extensions.transactions.driver import KEYS_MAX
 from dynamo.node.requests.scope import RequestScope
-from dynamo.resp import plans
 from tests.support.redis_client import fail_updates, front_end
 
 NO_QUORUM = QuorumError("W", needed=2, got=1, definite=True)

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from redis.asyncio import Redis
 
-from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest
+from dynamo.features.redis.api.databases import DATABASES
 from tests.support.redis_client import front_end
 
 LOOSE = {"sloppy_quorum": True}

@@ -2,9 +2,9 @@
 
 import pytest
 
-from dynamo.api.databases import DATABASES
 from dynamo.errors import OutcomeUnknown, QuorumError
-from dynamo.resp.session import BATCH_MAX
+from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.server.session import BATCH_MAX
 from tests.support.redis_client import Error, HeldUpdates, fail_updates, front_end
 from tests.unit.http.nodes import HeldKeyRequests, until
 

@@ -14,10 +14,10 @@ from dynamo.core.ids import Address
 from dynamo.core.regions.facts import RegionFacts
 from dynamo.core.regions.region_config import Card, Region, RegionConfig
 from dynamo.errors import ConfigError, PeerError
+from dynamo.features.regions.messages.handshake import RegionHandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.peers import Peers
-from dynamo.rpc.regions.handshake import RegionHandshakeParty
-from dynamo.rpc.regions.wire import PlainRegionWire, region_wire
+from dynamo.rpc.region_wire import PlainRegionWire, region_wire
 from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings.schema import NodeConfig

@@ -13,10 +13,10 @@ import math
 from dataclasses import dataclass, field
 
 from chaos.simulation.links import Cut
-from dynamo.api import scripts
-from dynamo.api.databases import DATABASES
-from dynamo.core.commands.scripts import script_sha1
 from dynamo.core.ids import Key
+from dynamo.features.redis.api import scripts
+from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.rules.scripts import script_sha1
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.redis_clients import CHANGES_MAX, Error, RedisClients, _Key
 from tests.simulation.support.reference import Change

@@ -16,11 +16,11 @@ from contextlib import suppress
 from chaos.checkers.linearizability.compare_and_set import ANY_VALUE, Version
 from chaos.simulation.process import ProcessDied
 from dynamo.client.values import Context, covers_no_write
-from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import DynamoError
+from dynamo.features.dumps.rules.contents import KeySelection, RestorePageRequest
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.redis_clients import Error, answer_of
 from tests.simulation.support.restoring import take_dump

@@ -11,11 +11,11 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, PushElements, SetText, Update
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import state_after_update
-from dynamo.core.dumps.contents import DumpOrigin, RestorePageRequest
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
+from dynamo.features.dumps.rules.contents import DumpOrigin, RestorePageRequest
 from dynamo.node.requests.scope import RequestScope
 from tests.simulation.swarm.features.clients import FeatureClients
 

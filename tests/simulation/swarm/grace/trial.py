@@ -7,7 +7,7 @@ from itertools import permutations
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo.api.databases import DATABASES
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.trial import Result

@@ -11,8 +11,8 @@ from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.lag import PROBATION_S_MAX
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S

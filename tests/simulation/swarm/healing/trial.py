@@ -9,10 +9,10 @@ from unittest.mock import patch
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.hints import key_filter
 from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.rpc.caller import OutgoingConnection
 from dynamo.settings.schema import ClusterConfig
 from tests.planted.replacing import replaced

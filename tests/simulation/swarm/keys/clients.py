@@ -14,7 +14,7 @@ import math
 from dataclasses import replace
 from functools import partial
 
-from dynamo.api.databases import DATABASES
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.storage.tables import Table
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.service import HEALTHY, SETTLED_S

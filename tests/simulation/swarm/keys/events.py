@@ -9,8 +9,8 @@ from contextlib import suppress
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World, WorldOptions, with_slow_heartbeats
-from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.errors import DynamoError
+from dynamo.features.dumps.rules.contents import KeySelection, RestorePageRequest
 from dynamo.storage.tables import Table
 from tests.simulation.support.chunks import ALL
 from tests.simulation.support.copies import unswept

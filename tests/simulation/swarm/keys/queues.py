@@ -10,10 +10,10 @@ gone            no job is popped for a client that had gone well before the push
 
 import asyncio
 
-from dynamo.api.pops import BlockedPop, PopClient
-from dynamo.core.commands.pops import PopRequest, popped_items
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
+from dynamo.features.redis.api.pops import BlockedPop, PopClient
+from dynamo.features.redis.rules.pops import PopRequest, popped_items
 from tests.simulation.support.redis_clients import Error, answer_of
 from tests.simulation.swarm.cluster.script_clients import evaluate
 from tests.simulation.swarm.ordering.keys import PLAIN_READS

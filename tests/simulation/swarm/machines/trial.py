@@ -6,10 +6,10 @@ from unittest.mock import patch
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.placement import QuorumUnit
 from dynamo.errors import DynamoError
-from dynamo.node.extensions.coverage import dump_reader
+from dynamo.features.dumps.node import dump_reader
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.restoring import take_dump

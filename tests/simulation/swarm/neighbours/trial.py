@@ -13,7 +13,7 @@ from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo.api.databases import DATABASES
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.neighbours.clients import NODE, ApplicationClient, JobClient

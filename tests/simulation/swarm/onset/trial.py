@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.api.databases import DATABASES
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result

@@ -6,8 +6,8 @@ Each workload instance uses fresh keys for only a few requests, so later writes 
 import json
 import re
 
-from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Bucket, Key
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error

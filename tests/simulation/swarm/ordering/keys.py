@@ -5,8 +5,8 @@ import math
 from collections import Counter
 from itertools import chain, dropwhile
 
-from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Key
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.redis_clients import Error, RedisConnection
 from tests.simulation.swarm.ordering.operations import (

@@ -10,8 +10,8 @@ No switch may lose an acknowledged write. A restore may, so only what follows it
 
 import asyncio
 
-from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.restoring import (
     restore_backups,
     restore_dump,

@@ -26,11 +26,11 @@ from dataclasses import replace
 from functools import partial
 
 from chaos.simulation.world import until
-from dynamo.api.databases import DATABASES
 from dynamo.core.ids import encode_key
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import PeerLost, PeerUnreachable
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.calls import await_commit
 from dynamo.rpc.messages.anti_entropy import ReadStates
 from dynamo.rpc.messages.paxos import EndTerm, ReadPromises

@@ -9,7 +9,7 @@ atomic    the writes of a MULTI take effect together or not at all
 import asyncio
 from collections import Counter
 
-from dynamo.resp import set_runs
+from dynamo.features.redis.server import set_runs
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.swarm.ordering.keys import LINEARIZABLE_READS

@@ -7,12 +7,12 @@ from collections import deque
 import pytest
 
 from chaos.simulation.world import WorldOptions, until
-from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Pop, Update
 from dynamo.core.ids import Key
 from dynamo.errors import DeadlineExceeded, QuorumError
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.extensions.updates.groups import OPERATIONS_MAX
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error, RedisConnection, redis

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from dynamo.api.databases import DATABASES
 from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.reshaping import change_membership

@@ -18,9 +18,9 @@ from contextlib import suppress
 from dataclasses import replace
 
 from chaos.simulation.world import until
-from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.ids import Key, encode_key
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.membership.cluster_time import CHECK_S, INTERVAL_S
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import convergence_problems, tombstones

@@ -12,8 +12,8 @@ import math
 from dataclasses import dataclass
 
 from chaos.simulation.process import ProcessDied
-from dynamo.api.databases import DATABASES
 from dynamo.errors import DynamoError
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.copies import unswept
 from tests.simulation.swarm.outages.application import Application
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.node.extensions.regions.quorums import KeyWriteQuorum
+from dynamo.features.regions.node.quorums import KeyWriteQuorum
 from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
 from tests.planted import datatype_bugs
 from tests.planted.replacing import replaced

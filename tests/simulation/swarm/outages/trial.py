@@ -12,8 +12,8 @@ from dataclasses import replace
 from itertools import permutations
 
 from chaos.simulation.world import until
-from dynamo.api.databases import DATABASES
 from dynamo.errors import DynamoError
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.regions.globe import Globe, options_of, redis
 from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.copies import convergence_problems

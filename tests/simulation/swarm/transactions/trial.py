@@ -13,10 +13,10 @@ from collections import Counter
 from dataclasses import replace
 
 from chaos.simulation.world import until
-from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.locks import visible_lock
 from dynamo.core.encoding.codec import decode_siblings
+from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.copies import convergence_problems, copies_by_node
 from tests.simulation.support.restoring import restore_backups, take_backups

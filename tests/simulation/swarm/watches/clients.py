@@ -5,7 +5,7 @@ from collections import defaultdict
 from contextlib import suppress
 from urllib.parse import urlencode
 
-from dynamo.api.watches.service import HEARTBEAT_S, TICK_S
+from dynamo.features.watches.api.service import HEARTBEAT_S, TICK_S
 from tests.simulation.support.watching import WatchConnection
 from tests.simulation.swarm.watches.keys import MISSING, NAMES, PERMANENT, State, covers
 

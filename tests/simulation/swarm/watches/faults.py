@@ -7,9 +7,9 @@ from itertools import product
 
 from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
-from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
+from dynamo.features.dumps.rules.contents import KeySelection, RestorePageRequest
 from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.restoring import take_dump
 from tests.simulation.swarm.watches.keys import CHANGING, JSON

@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 from chaos.simulation.links import BandwidthLimit
 from dynamo.api.objects import ObjectService
+from dynamo.core import watch_limits as limits
 from dynamo.core.ids import Key
-from dynamo.core.watches import limits
 from tests.simulation.support.watching import WatchConnection, values_in
 from tests.simulation.swarm.watches.keys import JSON
 

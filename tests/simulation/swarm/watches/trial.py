@@ -11,9 +11,9 @@ from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.api.admin import AdminReports
-from dynamo.api.watches import watch
-from dynamo.core.watches import pending_changes
-from dynamo.node.extensions.watches import reporter, subscriber
+from dynamo.features.watches.api import watch
+from dynamo.features.watches.node import reporter, subscriber
+from dynamo.features.watches.rules import pending_changes
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.regions.globe import LINK_PORT, Globe
 from tests.simulation.support.checks import Violation

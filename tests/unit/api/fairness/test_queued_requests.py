@@ -10,14 +10,14 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.api.api import Api
-from dynamo.api.databases import DATABASES
 from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
 from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
 from dynamo.api.memory.buffers import Reservation
+from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.server.server import RespServer
 from dynamo.http.body import ArrivingBody
 from dynamo.http.server.server import HttpServer
 from dynamo.node.requests.key_request import WriteRequest
-from dynamo.resp.server import RespServer
 from dynamo.system.sockets import LINGER_RESET
 from tests.support import redis_client
 from tests.support.http_client import connected

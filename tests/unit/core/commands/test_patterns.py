@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.commands.patterns import GlobPattern
 from dynamo.core.support.work_units import WorkCounter
+from dynamo.features.redis.rules.patterns import GlobPattern
 
 
 def matcher(text):

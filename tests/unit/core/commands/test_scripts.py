@@ -4,14 +4,14 @@ from functools import partial
 
 import pytest
 
-from dynamo.core.commands.scripts import run_script
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, decoded_siblings_of
 from dynamo.core.datatypes.operations import Add, AddInteger, Script, SetText, Touch, Update
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS, UpdateContext, state_after_update
 from dynamo.core.users.permissions import Permission
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.lua.sandbox import Sandbox
+from dynamo.features.redis.lua.sandbox import Sandbox
+from dynamo.features.redis.rules.scripts import run_script
 
 SWAP = b"""if (redis.call('get', 'k') or '') ~= ARGV[1] then return 0 end
     return ARGV[2] and redis.call('set', 'k', ARGV[2]) or redis.call('del', 'k')"""

@@ -11,8 +11,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.checkers.recordings.values import make_incompressible_text
-from dynamo.core.dumps.decisions import RestoreRules, decide
-from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import (
     decode_value,
@@ -33,6 +31,8 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError
+from dynamo.features.dumps.rules.decisions import RestoreRules, decide
+from dynamo.features.dumps.rules.states import validate_states
 from tests.unit.core.encoding.strategies import A, values
 
 TEXT = Value(body=b"milk and eggs, " * 100, modified_at_ms=5)

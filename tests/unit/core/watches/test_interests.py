@@ -6,8 +6,8 @@ from itertools import product
 import pytest
 
 from dynamo.core.ids import Bucket, encode_bucket
-from dynamo.core.watches.interests import InterestIndex, range_interest
 from dynamo.errors import BadRequest
+from dynamo.features.watches.rules.interests import InterestIndex, range_interest
 
 BUCKET = Bucket(b"default", b"b")
 NAMES = [bytes(name) for size in range(4) for name in product(b"\0ab\xff", repeat=size)]

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from dynamo.core.versioning.siblings import DottedVersionVector
-from dynamo.core.watches.key_states import (
+from dynamo.features.watches.rules.key_states import (
     RETRY_DELAYS_S,
     KeyProgress,
     KeyState,

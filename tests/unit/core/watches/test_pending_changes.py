@@ -7,9 +7,9 @@ import pytest
 from dynamo.core.encoding.codec import clock_of, decode_clock, encode_siblings
 from dynamo.core.ids import Actor
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.core.watches import pending_changes
-from dynamo.core.watches.interests import Interest, InterestIndex
-from dynamo.core.watches.pending_changes import ANY_CLOCK, PendingChanges
+from dynamo.features.watches.rules import pending_changes
+from dynamo.features.watches.rules.interests import Interest, InterestIndex
+from dynamo.features.watches.rules.pending_changes import ANY_CLOCK, PendingChanges
 
 
 @pytest.mark.parametrize("seed", range(20))

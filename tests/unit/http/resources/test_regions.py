@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynamo.core.reports.regions import Regions, RegionStatus, SlowKey
-from dynamo.node.extensions.regions.admin.region_commands import RegionCommands
+from dynamo.features.regions.node.admin.region_commands import RegionCommands
 from tests.unit.http.authenticated import front_end
 
 SLOW = SlowKey(bucket="redis/0", key="session:secret", size_bytes=1, waited_ms=1)

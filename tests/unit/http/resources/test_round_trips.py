@@ -16,9 +16,9 @@ from dynamo.core.buckets.properties import NO_OPTIONS, Properties
 from dynamo.core.buckets.property_rules import DEFAULTS
 from dynamo.core.bulk.transfers import RedisWrite, RedisWriteBatch
 from dynamo.core.cluster.levels import LEVEL_MIN
-from dynamo.core.dumps.contents import encode
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
+from dynamo.features.dumps.rules.contents import encode
 from tests.search import sized
 from tests.simulation.round_trips.crossed import FEATURE
 from tests.simulation.support.crossing import PROPERTIES

@@ -10,10 +10,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from dynamo.api.buckets import BucketService
-from dynamo.api.watches import service
+from dynamo.core import watch_limits as limits
 from dynamo.core.users.permissions import Permission
-from dynamo.core.watches import limits
 from dynamo.errors import NotReady
+from dynamo.features.watches.api import service
 from dynamo.http.server import connection, sender
 from dynamo.net.open_files import ClientFileBudget
 from tests.support.http_client import connected, serving

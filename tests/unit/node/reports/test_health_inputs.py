@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.core.ids import Bucket
 from dynamo.errors import NotReady, Overloaded
-from dynamo.node.extensions.pubsub.broker import Broker
+from dynamo.features.redis.node.pubsub.broker import Broker
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.reports.reports import ClusterReports
 from tests.support.http_client import serving_client

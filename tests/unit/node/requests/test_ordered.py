@@ -2,13 +2,13 @@
 
 import pytest
 
-from dynamo.api.databases import DATABASES
 from dynamo.core.datatypes.operations import Delete, Update
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.versioning.siblings import EMPTY
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.requests.scope import RequestScope
 from tests.unit.http.nodes import running

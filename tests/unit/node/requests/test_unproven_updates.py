@@ -5,7 +5,6 @@ from unittest.mock import patch
 
 import pytest
 
-from dynamo.api.databases import DATABASES
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
@@ -15,6 +14,7 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.core.versioning.stamps import ballot_of_plain_set, stamp_after
 from dynamo.errors import BallotTooLow, DeadlineExceeded, QuorumError
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.extensions.updates import paxos_steps, updater
 from dynamo.node.requests.scope import RequestScope
 from tests.unit.http.nodes import running

@@ -1,1 +1,0 @@
-"""Watches, which stream the current and later states of keys (`docs/design/watches.md`)."""

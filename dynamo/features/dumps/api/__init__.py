@@ -1,0 +1,1 @@
+"""The service that reads and restores the pages of a dump."""

@@ -1,0 +1,1 @@
+"""The routes and handlers for dumps, imports and exports."""

@@ -1,0 +1,1 @@
+"""The format of a dump, and the decisions of a restore."""

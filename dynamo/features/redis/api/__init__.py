@@ -1,0 +1,1 @@
+"""Runs Redis commands as reads, updates and transactions."""

@@ -1,0 +1,1 @@
+"""The messages for pub/sub and blocking pops."""

@@ -1,0 +1,1 @@
+"""The parts of a node for pub/sub, blocking pops and scripts."""

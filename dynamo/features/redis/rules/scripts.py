@@ -1,0 +1,274 @@
+"""A Lua script on one key: its commands change a working copy, which is stored as one write.
+
+In an ordered (linearizable) Redis database, a script is one linearizable update, and needs no
+further rules. In a merging (eventually consistent) database, its guarantee is inferred from the
+operations that it performs:
+
+1. The first operation cannot depend on the key's content, so it acts as a plain command.
+2. Increments and expiries commute. A script that does nothing else merges like a counter update. If
+   it began with an increment, this still holds if it reads the TTL or the string, since that tells
+   it nothing new.
+3. Any other change may depend on what it has read, so the script has *decided*. Among concurrent
+   updates of that kind only one wins, as with SET NX: the strings that they assign are stored as
+   *claims* (conditional writes). So a loser's strings never replace the winner's.
+4. If competing claims are all unconfirmed, any of them may still win, whichever is visible. A
+   script that replaced them would remove the winner. So it is refused until one claim is confirmed
+   or all have lost. Claims of other regions do not compete.
+
+A loser's other changes take effect. They remove or extend only the entries that it has read,
+because a delete spares unseen dots, and an expiry applies only to the incarnation (lifetime) of the
+key in which it was set.
+"""
+
+import hashlib
+import zlib
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol, TypeAlias
+
+from dynamo.core.datatypes.draft import Draft
+from dynamo.core.datatypes.members.chunked import children_with_possible_claims
+from dynamo.core.datatypes.operations import (
+    AddInteger,
+    AddScores,
+    Operation,
+    Outcome,
+    ReadKey,
+    ReadResult,
+    Refusal,
+    Result,
+    Script,
+    Touch,
+    allows_only_one_winner,
+    is_list_push,
+    repeatable_write,
+)
+from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
+from dynamo.core.ids import Key
+from dynamo.core.support.work_units import WorkCounter
+from dynamo.core.users.permissions import Permission
+from dynamo.errors import BadRequest
+from dynamo.features.redis.rules.channels import ClusterSubscriptions, ScriptChannels
+from dynamo.features.redis.rules.command import CommandCaller, CommandSpec, Words
+from dynamo.features.redis.rules.replies import (
+    Failure,
+    Reply,
+    encode,
+    quote_argument,
+    unsupported_error,
+)
+from dynamo.features.redis.rules.table import ON_KEYS
+
+SOURCE_BYTES_MAX: Final = 32 * 2**10
+"""The size limit of a script, since Lua's compiler takes quadratic time for some sources."""
+
+STEPS_MAX: Final = 200_000
+"""The CPU limit in microseconds for all scripts of one update, including their commands."""
+
+NOT_COMPILED: Final = "ERR Error compiling script (new function)"
+TOO_LONG: Final = (
+    f"UNSUPPORTED the script timed out and had no effect; the CPU limit is {STEPS_MAX / 1e6} s,"
+    " including its commands, so do less work per script or MULTI"
+)
+
+_SOURCES_BYTES_MAX: Final = 2**20
+_CONTESTED: Final = (
+    "TRYAGAIN the script had no effect: two nodes wrote its key concurrently, and the conflict has"
+    " not been resolved yet"
+)
+_COUNTER_READS: Final = frozenset({"get", "ttl", "pttl", "expiretime", "pexpiretime"})
+_ROWS: Final = {row.name.encode(): row for row in ON_KEYS}
+
+Call: TypeAlias = Callable[[Words], Reply]
+"""Runs one command for a script's `redis.call`.
+
+A script can catch a `Failure` that is returned. One that is raised aborts the script.
+"""
+
+
+class Interpreter(Protocol):
+    """Runs Lua."""
+
+    def run(self, script: Script, call: Call, seed: int, work: WorkCounter) -> bytes:
+        """The encoded reply of a script. `seed` is for `math.random`.
+
+        Raises:
+            Failure: the script ended with an error, or `work` reached the CPU limit `STEPS_MAX`.
+        """
+
+
+def script_sha1(source: bytes) -> bytes:
+    """The SHA-1 by which EVALSHA names a script."""
+    return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
+
+
+def require_scripts_within_size(operations: Iterable[Operation]) -> None:
+    """Raise `BadRequest` if the sources of an update's scripts are too large together.
+
+    A script that was called by EVALSHA counts with its full source.
+    """
+    if (
+        sum(len(operation.source) for operation in operations if type(operation) is Script)
+        > _SOURCES_BYTES_MAX
+    ):
+        raise BadRequest(
+            f"the scripts for one key in a MULTI must total at most {_SOURCES_BYTES_MAX} bytes"
+        )
+
+
+def run_script(
+    interpreter: Interpreter,
+    script: Script,
+    draft: Draft,
+    work: WorkCounter,
+    subscriptions: Callable[[], ClusterSubscriptions] | None = None,
+    offset_us: int = 0,
+) -> Result:
+    """Run a script on a key's working copy. If it fails, it changes and publishes nothing.
+
+    In the script, TIME returns the update's time in whole milliseconds plus `offset_us`.
+    """
+    channels = ScriptChannels(script, subscriptions, work) if subscriptions else None
+    seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
+    caller = _Caller(script, draft, seed, offset_us, channels)
+    # Save the count of sorted members, and restore it afterwards. A script has a time limit, so its
+    # sorting does not count towards `RANKED_MAX`.
+    ranked = draft.ranked
+    try:
+        reply = interpreter.run(script, caller.call, seed, work)
+    except Failure as failure:
+        if caller.undo is not None:
+            caller.undo()
+        if draft.journal:
+            draft.journal.clear()
+        return Result(0, b"".join(next(encode(failure, script.protocol))))
+    finally:
+        draft.claims_texts = False
+        draft.ranked = ranked
+    messages = (*channels.messages,) if channels else ()
+    if script.is_early and (messages or caller.has_announced):
+        return Result(refusal=Refusal.TOO_EARLY)
+    return Result(int(caller.has_decided), reply, messages=messages)
+
+
+class _Caller:
+    """Runs a script's `redis.call`s on the draft, and tracks whether its writes depend on reads."""
+
+    def __init__(
+        self,
+        script: Script,
+        draft: Draft,
+        seed: int,
+        offset_us: int,
+        channels: ScriptChannels | None,
+    ) -> None:
+        self.work_counter = WorkCounter()  # never read: scripts have a time limit instead
+        self.has_decided = self.has_announced = False
+        self.undo: Callable[[], None] | None = None
+        self._script = script
+        self._draft = draft
+        self._seed = seed
+        self._offset_us = offset_us
+        self._channels = channels
+        self._only_commutes = True
+        self._may_read = False
+
+    def key(self, name: bytes) -> Key:
+        if name not in self._script.keys[:1]:
+            raise _Fatal(
+                "UNSUPPORTED a script can access only the single key passed in KEYS, not"
+                f" '{quote_argument(name)}', because keys are stored on different nodes"
+            )
+        return Key(b"", b"", name)
+
+    def now_ms(self) -> int:
+        return self._draft.update_context.now_ms
+
+    def now_us(self) -> int:
+        return 1000 * self.now_ms() + self._offset_us
+
+    def new_seed(self) -> int:
+        self._seed += 1
+        return self._seed
+
+    def call(self, words: Words) -> Reply:
+        if (row := _ROWS.get(words[0].lower())) is None:
+            if self._channels and words[0].lower() in ScriptChannels.COMMANDS:
+                return self._channels.call(words)
+            raise unsupported_error(
+                f"a script cannot call '{quote_argument(words[0])}'; only TIME, PUBLISH, PUBSUB and"
+                " supported single-key commands are allowed"
+            )
+        assert row.plan is not None
+        try:
+            row.require_arity(words)
+        except Failure:
+            return Failure("ERR Wrong number of args calling Redis command from script")
+        self._require_grants(row, words)
+        try:
+            plan = row.plan(self, words)
+        except _Fatal:
+            raise
+        except Failure as failure:
+            return failure.with_traceback(None)
+        return plan.render([self._apply(operation, row.name) for _, operation in plan.steps])
+
+    def _require_grants(self, row: CommandSpec[CommandCaller], words: Words) -> None:
+        for permission in row.required_permissions(words):
+            if self._script.is_read_only and permission is not Permission.GET:
+                raise Failure("ERR Write commands are not allowed from read-only scripts.")
+            if permission not in self._script.granted:
+                raise Failure(
+                    f"NOPERM Permission denied: the script calls {row.name.upper()}, but the user"
+                    f" does not have '{permission}' on this database"
+                )
+
+    def _apply(self, operation: Operation, command: str) -> Outcome:
+        draft = self._draft
+        if not draft.claims_texts:  # this is the script's first operation
+            self._may_read = _commutes(operation) and type(operation) is not Touch
+        self._only_commutes &= _commutes(operation) or (
+            self._may_read and command in _COUNTER_READS
+        )
+        may_decide = draft.claims_texts and not self._only_commutes
+        outcome: Outcome = ReadResult(draft.content, draft.update_context.now_ms)
+        if type(operation) is not ReadKey:
+            if may_decide and not (self.has_decided or draft.update_context.is_ordered):
+                self._require_no_rivals()
+            self.undo = self.undo or draft.take_snapshot()
+            was_changed = draft.is_changed
+            draft.is_changed = False
+            outcome = draft.apply(operation)
+            if draft.journal is not None:
+                draft.journal.append(repeatable_write(operation, outcome))
+            self.has_announced |= is_list_push(operation)
+            self.has_decided |= draft.is_changed and (
+                may_decide or allows_only_one_winner(operation)
+            )
+            draft.is_changed |= was_changed
+        draft.claims_texts = True
+        return outcome
+
+    def _require_no_rivals(self) -> None:
+        """Raise TRYAGAIN while concurrent conditional writes of the key are undecided."""
+        draft = self._draft
+        lost_ms = draft.update_context.read_at_ms - CLAIMED_MS - SETTLED_MS
+        for incarnation in filter(None, (draft.content, *draft.expired)):
+            for node in (
+                incarnation.root,
+                *children_with_possible_claims(incarnation.root).values(),
+            ):
+                if len(node.entries) > 1:
+                    own = [entry for entry in node.entries if draft.is_claim_of_this_region(entry)]
+                    is_open = len(own) > 1 and not any(claim.is_confirmed for claim in own)
+                    if is_open and max(claim.time_ms for claim in own) > lost_ms:
+                        raise Failure(_CONTESTED)
+
+
+def _commutes(operation: Operation) -> bool:
+    if type(operation) is AddScores:
+        return operation.increments and not (operation.only_if or operation.only_to)
+    return type(operation) in (AddInteger, Touch)
+
+
+class _Fatal(Failure):
+    """An error that ends the script, which cannot catch it."""

@@ -1,0 +1,256 @@
+"""Runs the key operations (`CommandPlan`) of several commands as one batch, and renders replies."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, chain, groupby, repeat
+from operator import itemgetter
+from typing import Final
+
+from dynamo.api.pipeline_order import PipelineOrder
+from dynamo.core.datatypes.operations import (
+    CheckVersion,
+    Delete,
+    Operation,
+    Outcome,
+    Script,
+    changes_key,
+    is_list_push,
+)
+from dynamo.core.ids import Bucket, Key
+from dynamo.core.support.error_codes import CLIENT_ERRORS
+from dynamo.errors import DynamoError, NotAtomic, OutOfSpace, QuorumError
+from dynamo.features.redis.api.operations import (
+    Done,
+    Operations,
+    Outcomes,
+    Step,
+    combined_error_of,
+    is_read,
+)
+from dynamo.features.redis.rules.command import Atomicity, CommandPlan
+from dynamo.features.redis.rules.replies import NO_ARRAY, Failure, LazyArray, Reply
+from dynamo.features.redis.server.commands.command import TIMEOUT_S, RedisClient
+from dynamo.features.redis.server.failures import error_reply_for
+
+REPLACED_BYTES_MAX: Final = 32 * 2**20
+"""An MSET or DEL runs key by key if a stored value exceeds this size divided by its key count.
+
+A lock rewrites its value, so a transaction could take much longer than the command's timeout.
+"""
+
+_DECLINED: Final[dict[Atomicity, Reply]] = {Atomicity.WATCHED: NO_ARRAY, Atomicity.ALL_OR_NONE: 0}
+"""The reply to a conditional transaction whose condition has failed."""
+
+_FEATURES: Final = {
+    Atomicity.PREFERRED: "an atomic command on several keys",
+    Atomicity.MULTI: "without the property independent_keys, a MULTI that writes several keys",
+    Atomicity.WATCHED: "a MULTI that watches or writes several keys after WATCH",
+    Atomicity.ALL_OR_NONE: "MSETNX with several keys",
+}
+
+
+async def run(
+    client: RedisClient,
+    plans: Sequence[CommandPlan],
+    input_bytes: int | None = None,
+    *,
+    in_order: bool = False,
+) -> Iterable[Reply]:
+    """Run the plans, and render replies lazily. A plan's operations on a key form one update.
+
+    A transaction runs by itself, after the plans before it.
+    """
+    parts = []
+    start = 0
+    for at, plan in enumerate(plans):
+        if len(plan.steps) > 1 and _needs_transaction(client, plan):
+            parts.append(await _run_by_key(client, plans[start:at], input_bytes, in_order))
+            parts.append(await _run_transaction(client, plan, input_bytes, in_order))
+            start = at + 1
+    last = await _run_by_key(client, plans[start:], input_bytes, in_order)
+    return chain(*parts, last) if parts else last
+
+
+def _needs_transaction(client: RedisClient, plan: CommandPlan) -> bool:
+    """Whether a plan runs as a transaction, or must be refused for lack of transactions."""
+    keys = {key for key, _ in plan.steps}
+    if len(keys) == 1:
+        return False
+    api = client.api
+    databases = {Bucket(*database) for database in {key[:2] for key in keys}}
+    is_conditional = plan.atomicity in _DECLINED
+    if not is_conditional and all(map(api.databases.has_independent_keys, databases)):
+        return False
+    if all(map(api.operations.has_transactions, databases)):
+        is_plain_read = plan.atomicity is Atomicity.PREFERRED and not may_write(plan)
+        return not is_plain_read or all(map(api.databases.has_linearizable_reads, databases))
+    return _must_be_atomic(plan)
+
+
+def _must_be_atomic(plan: CommandPlan) -> bool:
+    """Whether a plan is refused, rather than run key by key, if it cannot be a transaction."""
+    guarded = {key for key, each in plan.steps if changes_key(each) or type(each) is CheckVersion}
+    return plan.atomicity is not Atomicity.PREFERRED and len(guarded) > 1
+
+
+async def _run_transaction(
+    client: RedisClient, plan: CommandPlan, input_bytes: int | None, in_order: bool
+) -> Iterable[Reply]:
+    operations = client.api.operations
+    by_key: dict[Key, list[Operation]] = {}
+    for key, operation in plan.steps:
+        by_key.setdefault(key, []).append(operation)
+    steps = list(by_key.items())
+    decide = _require_every_write if plan.atomicity is Atomicity.ALL_OR_NONE else None
+    is_optional_write = plan.atomicity is Atomicity.PREFERRED and may_write(plan)
+    value_bytes_max = REPLACED_BYTES_MAX // len(steps) if is_optional_write else None
+    try:
+        for database in sorted({key[:2] for key in by_key}):
+            operations.require_transactions(database, _FEATURES[plan.atomicity])
+        outcomes = await operations.run_atomic(
+            by_key, TIMEOUT_S, client.memory, input_bytes, decide, value_bytes_max=value_bytes_max
+        )
+    except DynamoError as error:
+        if not _must_be_atomic(plan) and _may_succeed_key_by_key(error, plan):
+            return await _run_by_key(client, [plan], input_bytes, in_order)
+        return _render_replies(client, [plan], [steps], repeat(error))
+    if outcomes is None:
+        return [_DECLINED[plan.atomicity]]
+    return _render_replies(client, [plan], [steps], map(outcomes.__getitem__, by_key))
+
+
+def _require_every_write(outcomes: Outcomes) -> Operations | None:
+    return {} if all(outcome.number for some in outcomes.values() for outcome in some) else None
+
+
+def _may_succeed_key_by_key(error: DynamoError, plan: CommandPlan) -> bool:
+    """Whether the keys do not fit in a transaction, or a full disk refuses the locks of a DEL."""
+    if isinstance(error, OutOfSpace) and error.definite:
+        return all(type(operation) is Delete for _, operation in plan.steps)
+    return isinstance(error, NotAtomic)
+
+
+async def _run_by_key(
+    client: RedisClient, plans: Sequence[CommandPlan], input_bytes: int | None, in_order: bool
+) -> Iterable[Reply]:
+    of_plans = [_key_requests(plan, in_order=in_order) for plan in plans]
+    key_requests = [key_request for some in of_plans for key_request in some]
+    has_multi_key_command = max(map(len, of_plans), default=0) > 1
+    keeps_order = (has_multi_key_command or not in_order) and any(
+        is_list_push(operation) or type(operation) is Script
+        for plan in plans
+        for _, operation in plan.steps
+    )
+    order = None
+    commands = None
+    if keeps_order or has_multi_key_command:
+        ends = zip(accumulate(map(len, of_plans)), of_plans, strict=True)
+        command_ends = [end for end, some in ends for _ in some]
+        order = PipelineOrder(command_ends) if keeps_order else None
+        commands = command_ends if has_multi_key_command else None
+    done = []
+    if key_requests:
+        done = await client.api.operations.run(
+            key_requests,
+            TIMEOUT_S,
+            client.memory,
+            order,
+            input_bytes,
+            commands,
+            in_order=in_order,
+        )
+    return _render_replies(client, plans, of_plans, iter(done))
+
+
+def _render_replies(
+    client: RedisClient,
+    plans: Sequence[CommandPlan],
+    of_plans: Sequence[Sequence[Step]],
+    rest: Iterator[Done],
+) -> Iterator[Reply]:
+    """Render the replies in the order of their commands.
+
+    PUBLISH sends its message when it is rendered, so the message follows all earlier writes.
+    """
+    for plan, key_requests in zip(plans, of_plans, strict=True):
+        reply = render_plan_reply(
+            client, plan, key_requests, done := [next(rest) for _ in key_requests]
+        )
+        if isinstance(reply, Failure) and may_write(plan):
+            client.has_failed_write |= any(isinstance(outcome, DynamoError) for outcome in done)
+        yield reply
+
+
+def combine_multi_plans(plans: Sequence[CommandPlan]) -> CommandPlan:
+    """Combine the plans of a MULTI's commands into the plan of its EXEC.
+
+    Its reply is the array of all replies, or a single error if the request for any key fails.
+    """
+
+    def render(outcomes: Sequence[Outcome]) -> Reply:
+        rest = iter(outcomes)
+        return LazyArray(
+            len(plans), (plan.render([next(rest) for _ in plan.steps]) for plan in plans)
+        )
+
+    steps = [step for plan in plans for step in plan.steps]
+    return CommandPlan(steps, render, Atomicity.MULTI)
+
+
+def may_write(plan: CommandPlan) -> bool:
+    """Whether a plan may change a key."""
+    return not is_read([operation for _, operation in plan.steps])
+
+
+def failure_reply(client: RedisClient, error: Failure | DynamoError) -> Failure:
+    """The reply to a command that raised an error."""
+    if isinstance(error, Failure):
+        return error.with_traceback(None)
+    if not isinstance(error, CLIENT_ERRORS):
+        client.api.count_server_error()
+    counts_machines = False
+    if isinstance(error, QuorumError):
+        client.api.cluster.explain_quorum_error(error)
+        counts_machines = client.api.cluster.has_counted_machines(error)
+        if client.api.readiness.databases_without_quorum([client.database]):
+            # A disconnect makes the client look for another node; see failover.py.
+            client.is_closing = True
+    return error_reply_for(error, counts_machines=counts_machines)
+
+
+def _key_requests(plan: CommandPlan, *, in_order: bool) -> list[Step]:
+    """Group a plan's operations by key.
+
+    Keys with a list push or a script come last, because a push waits for the writes before it. Each
+    such key is placed by its last push, or by its last script if it has no push.
+
+    With `in_order`, a plan that only reads keeps its order: the second `a` in `MGET a b a` must be
+    at least as recent as `b`.
+    """
+    if in_order and len(plan.steps) > 2 and not may_write(plan):
+        runs = groupby(plan.steps, key=itemgetter(0))
+        return [(key, [operation for _, operation in steps]) for key, steps in runs]
+    by_key: dict[Key, list[Operation]] = {}
+    for key, operation in plan.steps:
+        by_key.setdefault(key, []).append(operation)
+    if len(by_key) > 1:
+        pushed = {key for key, operation in plan.steps if is_list_push(operation)}
+        for key, operation in plan.steps:
+            if is_list_push(operation) or (type(operation) is Script and key not in pushed):
+                by_key[key] = by_key.pop(key)
+    return list(by_key.items())
+
+
+def render_plan_reply(
+    client: RedisClient, plan: CommandPlan, key_requests: Sequence[Step], done: Sequence[Done]
+) -> Reply:
+    """Render a plan's reply from the results of its operations, which are grouped by key."""
+    if len(done) == 1 and not isinstance(done[0], DynamoError):
+        return plan.render(done[0])
+    if (error := combined_error_of(key_requests, done)) is not None:
+        return failure_reply(client, error)
+    by_key: dict[Key, list[Outcome]] = {}
+    for (key, _), outcomes in zip(key_requests, done, strict=True):
+        if not isinstance(outcomes, DynamoError):
+            by_key.setdefault(key, []).extend(outcomes)
+    rest = {key: iter(outcomes) for key, outcomes in by_key.items()}
+    return plan.render([next(rest[key]) for key, _ in plan.steps])

@@ -1,0 +1,1 @@
+"""The routes and handlers with which operators manage regions."""

@@ -1,0 +1,1 @@
+"""The messages between regions, and the handshake of their connections."""

@@ -1,0 +1,1 @@
+"""Follows the watched keys, and decides what each watch is sent."""

@@ -1,0 +1,1 @@
+"""The route of a watch, and the rendering of its events."""

@@ -1,1 +1,0 @@
-"""Tells a node of every stored change of the keys that it watches (`docs/design/watches.md`)."""

@@ -1,1 +1,0 @@
-"""Connections between regions: their handshake, and their TLS."""
