@@ -433,7 +433,7 @@ def up(
     shared = None if config is None else load_shared(config)
     cluster = partial(LocalCluster, fresh=fresh, shared=shared, serves_redis=True, secure=secure)
     if regions is not None:
-        from dynamo.features.regions.commands.up_regions import up_regions
+        up_regions = pkgutil.resolve_name("dynamo.features.regions.commands.up_regions:up_regions")
 
         raise SystemExit(
             up_regions(

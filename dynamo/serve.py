@@ -24,13 +24,14 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
-from dynamo.features.redis.server.server import RespServer
 from dynamo.http.server.server import HttpServer
+from dynamo.installed import FEATURES
 from dynamo.local.processes import (
     REMOVED_STATUS,
     MachineProcess,
 )
 from dynamo.local.startup_checks import check_startup
+from dynamo.net.listener import Listener
 from dynamo.net.open_files import FILES_FOR_WATCHES, FILES_WANTED, ClientFileBudget, client_budget
 from dynamo.net.ports import rpc_port
 from dynamo.node.node import Node
@@ -307,8 +308,8 @@ async def _serving(
         put_away.callback(api.stop)
         http = HttpServer(api, clients)
         node.servers.append(http)
-        if config.redis_port:
-            node.servers.append(RespServer(api, http.connections, clients.backlog))
+        for feature in node.features:
+            node.servers += feature.client_servers(api, http.connections, clients.backlog, Listener)
         put_away.callback(http.dispatcher.stop)
         put_away.push_async_callback(node.drain)
         # Listen before joining, so that clients get a "joining" error instead of a closed port.
@@ -381,6 +382,7 @@ async def _node(
             backup=read_backup(directory.path),
             planner=planner,
             repairs=repairs,
+            features=FEATURES,
         )
     except BaseException:
         await engine.close()

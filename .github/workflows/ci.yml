@@ -21,7 +21,7 @@ jobs:
         command:
           - .ci/run lint site
           - .ci/run quick
-          - .ci/run lowest newest
+          - .ci/run bare lowest newest
           - .ci/run simulations
           - .ci/run lab
           - .ci/run processes

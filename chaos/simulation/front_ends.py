@@ -8,7 +8,6 @@ from typing import Final
 
 from chaos.simulation.world import Machine, World
 from dynamo.core.ids import Address
-from dynamo.features.redis.server.server import RespServer
 from dynamo.http.server.server import HttpServer
 from dynamo.net.listener import Listener
 from dynamo.net.open_files import CLIENTS_MOST
@@ -42,7 +41,11 @@ async def _open_ports(machine: Machine, wire: Wire) -> None:
     assert api is not None
     listener = partial(_SimulatedListener, wire)
     http = HttpServer(api, CLIENTS_MOST, listener)
-    node.servers += [http, RespServer(api, http.connections, CLIENTS_MOST.backlog, listener)]
+    node.servers.append(http)
+    for feature in node.features:
+        node.servers += feature.client_servers(
+            api, http.connections, CLIENTS_MOST.backlog, listener
+        )
     for server in node.servers:
         await server.start()
 

@@ -36,6 +36,7 @@ from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import StartupError
+from dynamo.installed import FEATURES
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.rpc.frames import FRAME_BYTES_MAX
@@ -293,6 +294,7 @@ class World:
                 stopwatch_s=lambda: self.loop.time() - machine.slept_s,
                 frame_bytes_max=self.options.frame_bytes_max,
                 planner=_SlowPlanner(self.options.planning_s),
+                features=FEATURES,
             )
             self._apply_repair_switches(machine)
             machine.api = Api(machine.node)

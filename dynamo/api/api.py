@@ -33,14 +33,7 @@ from dynamo.api.saturation import SaturationMeter
 from dynamo.api.transactions import TransactionService
 from dynamo.api.users import UserAdmin
 from dynamo.core.reports.traffic_rankings import ClientProtocol
-from dynamo.features.dumps.api.dumps import DumpService
-from dynamo.features.redis.api.databases import DatabaseService
-from dynamo.features.redis.api.operations import OperationRunner
-from dynamo.features.redis.api.pops import PopRunner
-from dynamo.features.redis.api.pubsub import PubSub
-from dynamo.features.redis.api.scripts import ScriptStore
-from dynamo.features.watches.api.service import WatchService
-from dynamo.features.watches.api.watch import EventRenderer
+from dynamo.node.feature import Feature as Feature
 from dynamo.node.node import Node
 from dynamo.node.work_budget import WorkShare as WorkShare
 from dynamo.process.ticks import time_to_next_tick_s
@@ -52,6 +45,24 @@ _ON_LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
 """A node that listens on one of these hosts is reached through the loopback interface."""
 
 
+class OpenStreams:
+    """The responses that stay open, which are watches. Without that feature there are none.
+
+    Attributes:
+        streams_max: the limit on their number. A front end lowers it if it has few connections.
+    """
+
+    streams_max = 0
+
+    @property
+    def stream_count(self) -> int:
+        """The number of open streams."""
+        return 0
+
+    def set_stopping(self, *, is_stopping: bool) -> None:
+        """End all streams and refuse new ones, or accept them again."""
+
+
 class Api:
     """The interface of one node for all its front ends.
 
@@ -60,20 +71,13 @@ class Api:
         bulk: the same for several keys of a bucket.
         transactions: atomic writes of several objects in consistent buckets.
         datatypes: reads and updates of counters, sets, maps and the like.
-        operations: batches of operations on data types, for Redis commands.
-        databases: the numbered databases of Redis clients.
-        pops: pops that name several keys, or block.
-        scripts: the Lua scripts that Redis clients have loaded.
-        pubsub: publish and subscribe.
         buckets: bucket properties, bucket types, and listings of keys and buckets.
         keys: runs the single-key requests that make up a multi-key request.
         queries: finds keys by their names or their secondary index terms.
         ranges: reads the keys that a query finds, with their values.
         cluster: changes of the members and of the feature level.
-        regions: links with other regions, and shares buckets with them.
         admin: reports for operators.
         readiness: whether load balancers should send clients here.
-        dumps: dumps the cluster, and restores dumps.
         users: changes users and their grants.
         logins: decides who may make a request.
         admission: how many requests may be in flight, at all front ends together.
@@ -81,6 +85,9 @@ class Api:
         freezes: identifies the writes that waited while this process was frozen.
         memory: limits the memory of large requests in flight.
         work_budget: limits the long computations of each event loop iteration.
+        streams: the responses that stay open.
+        features: the node's optional features.
+        installed: the parts and services of those features.
         config: the node's settings.
         cluster_name: as in the settings.
         tls: returns the TLS context for the `Listener` of each front end; None without TLS.
@@ -146,25 +153,20 @@ class Api:
         self.datatypes = DatatypeService(node, self.buckets, self.objects)
         self.run_with_request_id = node.request_log.run_with_request_id
         self.cluster = ClusterService(node)
-        self.regions = node.regions.commands
         self.admin = AdminReports(node, self.buckets, certificates)
-        self.dumps = DumpService(node)
         self._passwords = PasswordChecker(secret_bytes)
         self.users = UserAdmin(node, self._passwords, secret_bytes)
         self.logins = LoginChecker(
             config.logins, node.view.users, self._passwords, local_password.encode()
         )
         node.statistics.add(self.logins.metrics())
-        self.operations = OperationRunner(node, self.objects, self.datatypes, keys, self.gate)
-        # A separate instance, so that internal reads do not count as clients' hits or misses.
-        uncounted = OperationRunner(node, self.objects, self.datatypes, keys, self.gate)
-        self.databases = DatabaseService(node, uncounted, self.new_answer_memory)
-        self.pops = PopRunner(node, self.databases)
-        self.scripts = ScriptStore(node, self.databases)
-        self.pubsub = PubSub(node, self.logins)
-        self.readiness = ReadinessCheck(node, self.databases, self.admin)
-        self._watches: WatchService | None = None
+        self.readiness = ReadinessCheck(node, self.admin)
+        self.streams = OpenStreams()
+        self.features = node.features
+        self.installed = node.installed
         self._tick_timer: asyncio.TimerHandle | None = None
+        for feature in node.features:
+            feature.add_services(self, node)
 
     @property
     def epoch(self) -> int:
@@ -183,21 +185,6 @@ class Api:
     def new_answer_memory(self) -> AnswerMemoryReservation:
         """A new, empty memory reservation that counts against the budget for responses."""
         return AnswerMemoryReservation(self.memory.buffers)
-
-    def watch_service(self, renderer: EventRenderer) -> WatchService:
-        """The node's watches. The first call decides how their events are rendered."""
-        if self._watches is None:
-            node = self._node
-            self._watches = WatchService(
-                node,
-                self.objects,
-                self.buckets,
-                self.logins,
-                renderer,
-                self.readiness.is_in_minority,
-            )
-            node.statistics.add(self._watches.metrics())
-        return self._watches
 
     def own_http_address(self) -> tuple[frozenset[str], int]:
         """The host names under which clients reach this node without a proxy, and its HTTP port."""

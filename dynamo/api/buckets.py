@@ -1,7 +1,7 @@
 """Buckets and bucket types: their properties, and lists of what they hold."""
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Set
 from contextlib import suppress
 from typing import Final
 
@@ -40,7 +40,8 @@ class BucketService:
         self._registry = node.properties
         self._changes = node.bucket_properties
         self._key_lister = node.key_lister
-        self._dump_reader = node.dump_reader
+        # Only a dump's reader can prove that a bucket is empty, and so spare it a warning.
+        self.find_empty: Callable[[Set[Bucket]], Awaitable[set[Bucket]]] = _find_none
         self._flusher = node.flusher
         self._counter = node.key_counter
         self._view = node.view
@@ -107,7 +108,7 @@ class BucketService:
         empty = set[Bucket]()
         with suppress(TimeoutError, DynamoError):  # if the check fails, warn anyway
             async with asyncio.timeout(_EMPTY_CHECK_S_MAX):
-                empty = await self._dump_reader.find_empty({bucket})
+                empty = await self.find_empty({bucket})
         if not empty:
             warnings.append(
                 f"{WarningCode.HIDDEN_SIBLINGS}: reads now show only one value of each key, and the"
@@ -191,3 +192,7 @@ def _warn_of_unconfirmed(nodes: list[NodeId], warnings: list[str] | None) -> Non
             f"{WarningCode.UNCONFIRMED_CHANGE}: {list_nodes(nodes)} did not confirm the change,"
             " and may use the previous properties until shortly after reconnecting"
         )
+
+
+async def _find_none(_buckets: Set[Bucket]) -> set[Bucket]:
+    return set()

@@ -20,6 +20,7 @@ from dynamo.core.datatypes.operations import (
     Refusal,
     Update,
     is_plain_set,
+    require_scripts_within_size,
     touch_with_remaining_ttl,
 )
 from dynamo.core.encoding.codec import bind_context_to_key, encode_context
@@ -29,7 +30,6 @@ from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.versioning.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown, QuorumError
-from dynamo.features.redis.rules.scripts import require_scripts_within_size
 from dynamo.node.extensions.updates.coordinator import AppliedUpdate
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node

@@ -17,15 +17,15 @@ have one at the same time.
 
 import enum
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
 from dynamo.api.admin import AdminReports
-from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.buckets.property_settings import DATABASES, REDIS_TYPE
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Bucket, NodeId, encode_bucket, type_prefix
 from dynamo.core.reports.node_health import Quorums
 from dynamo.core.reports.quorum_rules import count_served_partitions
-from dynamo.errors import DynamoError, NotReady
-from dynamo.features.redis.api.databases import DATABASES, DatabaseService
+from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.node import Node
 from dynamo.node.reports.single_flight import SingleFlight
 
@@ -44,6 +44,25 @@ PEERS_S_MAX: Final = 0.5
 """How long a degraded node waits to hear whether its peers are ready, and caches their answers."""
 
 
+def require_redis_databases(node: Node) -> None:
+    """Check that the buckets of the type `redis` can be used as Redis databases.
+
+    Raises:
+        NotReady: the node has not joined yet.
+        BadRequest: the cluster has its own bucket type `redis`, which is inactive or has sloppy
+            quorums.
+    """
+    if not node.is_serving:
+        raise NotReady("this node is starting or stopping")
+    if not node.properties.is_built_in_type(REDIS_TYPE):
+        own = node.properties.properties_of((REDIS_TYPE, b""))
+        if own is None or own.sloppy_quorum:
+            raise BadRequest(
+                "this cluster has a user-defined bucket type named redis; to serve its buckets"
+                " 0 to 15 to Redis clients, activate it and set sloppy_quorum to false"
+            )
+
+
 class ReadinessCheck:
     """Decides whether this node's HTTP or Redis port should get clients now, and if not, why.
 
@@ -52,13 +71,13 @@ class ReadinessCheck:
             about to stop.
     """
 
-    def __init__(self, node: Node, databases: DatabaseService, admin: AdminReports) -> None:
+    def __init__(self, node: Node, admin: AdminReports) -> None:
         self._view = node.view
         self.on_withdrawal = node.redis_addresses.on_withdrawal
         self._has_redis_port = bool(node.config.redis_port)
         self._redis_addresses = node.redis_addresses
         self._redis_addresses.is_ready = lambda: not admin.why_not_ready() and self._serves_redis()
-        self._databases = databases
+        self.require_redis_databases = partial(require_redis_databases, node)
         self._admin = admin
         self._failed_checks: set[FrontEnd | None] = set()
         self._reports = node.reports.report_requests
@@ -136,7 +155,7 @@ class ReadinessCheck:
             if front_end is FrontEnd.REDIS:
                 if not self._has_redis_port:
                     return "redis_port is not configured on this node"
-                self._databases.require_usable()
+                self.require_redis_databases()
             return (
                 self._lack_of_quorum(Bucket(_BUCKET_TYPES[front_end], b"")) if with_quorums else ""
             )
@@ -173,7 +192,7 @@ class ReadinessCheck:
         if not self.is_in_minority():
             return set()
         try:
-            self._databases.require_usable()
+            self.require_redis_databases()
             return set(filter(self._lack_of_quorum, among))
         except DynamoError:  # keep the clients connected, since their commands report this error
             return set()

@@ -12,9 +12,9 @@ from dynamo.client.errors import Denied
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.commands.printing import as_one_line, escape_unprintable
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
-from dynamo.features.dumps.commands.dump_requests import ProgressLine
 
 _BAR_COLUMNS: Final = 20
 

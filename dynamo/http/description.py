@@ -1,13 +1,13 @@
 """The OpenAPI document that `/openapi.json` serves. Pure."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Final
 
 import msgspec
 
+from dynamo.api.api import Feature
 from dynamo.core.support.error_codes import ErrorCode
-from dynamo.features.watches.http import schemas as watches
 from dynamo.http.openapi.answers import HEADERS, RESPONSES
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.openapi.parts import Json
@@ -22,7 +22,7 @@ from dynamo.http.openapi.schemas import (
     texts,
 )
 from dynamo.http.routes.route import TAGS
-from dynamo.http.routes.table import ROUTES
+from dynamo.http.routes.table import routes_with
 
 _ABOUT = """\
 A leaderless key-value store based on Amazon's Dynamo. Its HTTP API is compatible with Riak KV, and
@@ -54,12 +54,12 @@ _SCHEMAS: Final[Mapping[str, Json]] = {
     **lists.SCHEMAS,
     **properties.SCHEMAS,
     **server.SCHEMAS,
-    **watches.SCHEMAS,
 }
 
 
-def openapi_document(version: str) -> Json:
-    """The OpenAPI document, for this version of the program."""
+def openapi_document(version: str, features: Sequence[type[Feature]]) -> Json:
+    """The OpenAPI document, for this version of the program with these features."""
+    of_features = {name: schema for one in features for name, schema in one.schemas.items()}
     return {
         "openapi": "3.1.0",
         "info": {
@@ -71,7 +71,7 @@ def openapi_document(version: str) -> Json:
         },
         "servers": [{"url": "/", "description": "The node that served this document."}],
         "tags": [{"name": name, "description": description} for name, description in TAGS.items()],
-        "paths": _paths(),
+        "paths": _paths(features),
         "x-error-codes": {
             code.value: {"status": code.status, "description": code.description}
             for code in ErrorCode
@@ -79,7 +79,7 @@ def openapi_document(version: str) -> Json:
         "security": [{}, {"basic": []}],
         "components": {
             "securitySchemes": {"basic": {"type": "http", "scheme": "basic"}},
-            "schemas": {**_SCHEMAS, **reports.schemas()},
+            "schemas": {**_SCHEMAS, **of_features, **reports.schemas()},
             "parameters": PARAMETERS,
             "headers": HEADERS,
             "responses": RESPONSES,
@@ -87,15 +87,15 @@ def openapi_document(version: str) -> Json:
     }
 
 
-def _paths() -> dict[str, dict[str, Json]]:
+def _paths(features: Sequence[type[Feature]]) -> dict[str, dict[str, Json]]:
     paths: dict[str, dict[str, Json]] = {}
-    for route in ROUTES:
+    for route in routes_with(features):
         for method in route.methods:
             paths.setdefault(route.path, {})[method.lower()] = route.openapi_operation(method)
     return paths
 
 
 @cache
-def openapi_document_bytes(version: str) -> bytes:
+def openapi_document_bytes(version: str, features: tuple[type[Feature], ...]) -> bytes:
     """The OpenAPI document as JSON, built on first use."""
-    return msgspec.json.encode(openapi_document(version))
+    return msgspec.json.encode(openapi_document(version, features))

@@ -60,7 +60,6 @@ class Dispatcher:
         freezes: identifies the writes that waited while this process was frozen.
         metrics: what the HTTP interface counts.
         cors: which answers the pages of other sites may read.
-        watches: the open watches.
     """
 
     def __init__(self, api: Api, server_metrics: Sequence[Metric]) -> None:
@@ -86,7 +85,6 @@ class Dispatcher:
         self.metrics: Sequence[Metric] = (*self._own_metrics(), *server_metrics)
         api.admin.statistics.add(self.metrics)
         self.cors = self._router.cors
-        self.watches = self._router.watches
         self._compressor = Compressor()
         self._large_responses = LargeResponses(api, self._compressor, self._router.reply)
         self._date_s = -1

@@ -31,7 +31,7 @@ from dynamo.http.resources.quorum_errors import (
 )
 from dynamo.http.resources.resources import Handler, ResourceHandlers
 from dynamo.http.routes.route import HttpRoute
-from dynamo.http.routes.table import ROUTES
+from dynamo.http.routes.table import routes_with
 from dynamo.http.unknown_paths import UNKNOWN_PATH
 from dynamo.net.browser_guard import allowed_hosts_of, host_refusal_reason, refusal_reason
 from dynamo.version import VERSION
@@ -62,7 +62,6 @@ class Router:
     Attributes:
         cors: which answers the pages of other sites may read.
         paths: the routes of each path, by method.
-        watches: the open watches.
     """
 
     def __init__(self, api: Api) -> None:
@@ -71,10 +70,10 @@ class Router:
         self._guard = partial(refusal_reason, hosts=allowed_hosts_of(api.config))
         self._host_guard = partial(host_refusal_reason, hosts=allowed_hosts_of(api.config))
         self.cors = CorsPolicy(api.config.http_origins, self._has_route)
-        resources = ResourceHandlers(api, partial(openapi_document_bytes, VERSION))
-        self.watches = resources.watches.service
+        features = tuple(map(type, api.features))
+        resources = ResourceHandlers(api, partial(openapi_document_bytes, VERSION, features))
         by_path: dict[str, dict[str, _BoundRoute]] = {}
-        for route in ROUTES:
+        for route in routes_with(features):
             handler = route.handler(resources)
             bound = _BoundRoute(
                 route,

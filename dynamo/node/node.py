@@ -7,7 +7,7 @@ The clock is that of the running event loop.
 import asyncio
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from dynamo.core.cluster.backups import BackupInterval
@@ -22,6 +22,7 @@ from dynamo.errors import (
 )
 from dynamo.node.assembly.assembly import NodeAssembly
 from dynamo.node.context import new_context
+from dynamo.node.feature import Feature
 from dynamo.node.membership.clone_check import check_not_running_elsewhere, forget_original_starts
 from dynamo.node.membership.property_checks import check_settings
 from dynamo.node.membership.removal import recheck_mutual_removal
@@ -96,6 +97,7 @@ class Node(NodeAssembly):
         planner: PlacementComputeRunner | None = None,
         region_wire: RegionWire | None = None,
         repairs: RepairSwitches | None = None,
+        features: Sequence[type[Feature]] = (),
     ) -> None:
         """Create the node on the running event loop; `start` starts it.
 
@@ -118,6 +120,7 @@ class Node(NodeAssembly):
             planner: computes placements; None to do that on the event loop.
             region_wire: the network to other regions; None for `wire`, without TLS.
             repairs: which repair mechanisms are enabled; None to follow `config`.
+            features: the optional features (`dynamo/installed.py`).
 
         Raises:
             ConfigError: a bucket property in the settings is wrong.
@@ -143,6 +146,7 @@ class Node(NodeAssembly):
             level_max=level_max,
             backup=backup,
             planner=planner or PlacementComputeRunner(),
+            features=features,
         )
         self.servers: list[ClientServer] = []
         self.is_withdrawn = False
@@ -161,11 +165,11 @@ class Node(NodeAssembly):
         """
         if self.gate.why_node_refused and not self.gate.stopped_by_rival:
             raise StartupError(self.gate.why_node_refused)
-        await forget_original_starts(self._lineage_tracker, self._facts)
-        for fact in self.view.load_bucket_history(self._facts.load()):
+        await forget_original_starts(self.lineage_tracker, self.facts)
+        for fact in self.view.load_bucket_history(self.facts.load()):
             try:
                 self.view.merge_fact(fact, is_stored=True)
-                self._senders.epochs.on_fact_stored(fact)
+                self.senders.epochs.on_fact_stored(fact)
             except CodecError as error:  # gossip brings it again if it is valid
                 log.error("stored metadata record is invalid", extra={"reason": str(error)})
         if self.gate.stopped_by_rival:
@@ -179,7 +183,7 @@ class Node(NodeAssembly):
         # A new node stores this fact before any other, because data without it counts as old.
         self.view.merge_fact(level_fact(LEVEL_MIN))
         self.view.on_n_val_change.append(self.stores.trees.on_properties_changed)
-        self.view.on_return.append(self._versions.forget_all_detached_writes)
+        self.view.on_return.append(self.versions.forget_all_detached_writes)
         await sweep_hidden_values(self.view, self.stores.engine, self.stores.objects)
         await check_not_running_elsewhere(
             self.view,
@@ -192,11 +196,10 @@ class Node(NodeAssembly):
         self._restore.announce_backup()
         self.rebalancing.voter.store_disk_id()
         await self.links.listen()
-        await self.regions.start()
+        for feature in self.features:
+            await feature.start()
         self._own.announce()
         self.links.update_connections()
-        if self.config.redis_port:  # other nodes start polling when this one polls them
-            self.broker.polls.start()
         for part in self._parts:
             for name, job in part.jobs().items():
                 self.ctx.tasks.repeat(job, name)
@@ -232,7 +235,7 @@ class Node(NodeAssembly):
         while True:
             try:
                 self.stores.refill.on_joined()
-                await self._facts.save_durably(member_fact_name(self.view.me))
+                await self.facts.save_durably(member_fact_name(self.view.me))
                 return
             except Overloaded:
                 await asyncio.sleep(JOIN_RETRY_S)
@@ -328,10 +331,8 @@ class Node(NodeAssembly):
         await self._actor_keeper.deposit_token()
         await self.ctx.tasks.close()
         await self.coordinator.batcher.close()
-        await self.regions.close()
-        self.broker.feed.close()
-        self.change_subscriber.close()
-        self.change_reporter.close()
+        for feature in reversed(self.features):
+            await feature.close()
         await self.links.close()
         await self.stores.hints.close()
         await self.tree_checkpointer.close()
@@ -343,4 +344,4 @@ class Node(NodeAssembly):
         if fact.name[:1] == MEMBER:
             self.links.update_connections()
         # Save the newest gossiped fact of this name: another callback may have replaced `fact`.
-        self._facts.save_in_background(fact.name)
+        self.facts.save_in_background(fact.name)

@@ -17,7 +17,14 @@ import msgspec
 from dynamo.core.encoding.spliced import SplicedBytes, encode_spliced
 from dynamo.core.sizes import SPLICED_BYTES_MIN
 from dynamo.errors import BadRequest, ProtocolError
-from dynamo.rpc.messages.base import LIST_LEN_MAX, REPLIES, REQUESTS, Message, Reply, Request
+from dynamo.rpc.messages.base import (
+    LIST_LEN_MAX,
+    REPLY_DECODERS,
+    REQUEST_DECODERS,
+    Message,
+    Reply,
+    Request,
+)
 
 FRAME_BYTES_MAX = 64 * 2**20 + 64 * 2**10
 """The size limit of a frame: a key's largest state, plus 64 KiB for the rest of the message."""
@@ -68,8 +75,6 @@ class _ReplyBody(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc
 _encode = msgspec.msgpack.Encoder().encode
 _decode_request = msgspec.msgpack.Decoder(_RequestBody).decode
 _decode_reply = msgspec.msgpack.Decoder(_ReplyBody).decode
-_REQUESTS = {number: msgspec.msgpack.Decoder(cls).decode for number, cls in REQUESTS.items()}
-_REPLIES = {number: msgspec.msgpack.Decoder(cls).decode for number, cls in REPLIES.items()}
 
 
 def encode_frame(body: bytes) -> bytes:
@@ -186,7 +191,7 @@ def parse_request(body: Body) -> tuple[int, int, int, Request[Any] | None]:
     """
     try:
         call = _decode_request(body)
-        decode = _REQUESTS.get(call.number)
+        decode = REQUEST_DECODERS.get(call.number)
         return call.call_id, call.timeout_ms, call.sent_ms, decode(call.fields) if decode else None
     except Exception as error:  # deep nesting is a `RecursionError`, bad text a `UnicodeError`
         raise _malformed_error(error) from error
@@ -200,7 +205,7 @@ def parse_reply(body: Body) -> tuple[int, Reply | None]:
     """
     try:
         answer = _decode_reply(body)
-        decode = _REPLIES.get(answer.number)
+        decode = REPLY_DECODERS.get(answer.number)
         return answer.call_id, decode(answer.fields) if decode else None
     except Exception as error:
         raise _malformed_error(error) from error
@@ -219,7 +224,7 @@ def parse_enclosed_request(data: Body) -> Request[Any]:
     """
     try:
         enclosed = _decode_reply(data)
-        request: Request[Any] = _REQUESTS[enclosed.number](enclosed.fields)
+        request: Request[Any] = REQUEST_DECODERS[enclosed.number](enclosed.fields)
     except Exception as error:
         raise _malformed_error(error) from error
     return request

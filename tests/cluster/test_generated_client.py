@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.http.routes.table import ROUTES
 from tests.support.http_client import serving
+from tests.support.routes import ROUTES
 from tests.unit.http.nodes import running
 
 MANUAL = Path(__file__).parents[2] / "docs/http/openapi.md"

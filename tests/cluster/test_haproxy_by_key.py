@@ -14,10 +14,10 @@ import pytest
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX, Key, encode_key
 from dynamo.http.paths import DATA_PATHS, PathTable, split_query
-from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.heads import HEAD_BYTES_MAX, HEADERS_MAX
 from tests.support.http_proxies import MANUAL, PROXIES, running_proxy
 from tests.support.processes import eventually
+from tests.support.routes import ROUTES
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 

@@ -15,13 +15,13 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.features.redis.server.commands.table import COMMANDS
-from dynamo.http.routes.table import ROUTES
 from dynamo.local.cluster import LocalCluster
 from tests.conformance.unharmed import private_bytes, require_unharmed
 from tests.search import sized
 from tests.support import http_client as http
 from tests.support.processes import eventually, free_base_port
 from tests.support.redis_client import CLOSED, Error, connected
+from tests.support.routes import ROUTES
 from tests.unit.bounds.redis_requests import example
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]

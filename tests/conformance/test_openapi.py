@@ -15,13 +15,14 @@ from dynamo.http.description import openapi_document
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS
 from dynamo.http.paths import PathTable
-from dynamo.http.routes.table import ROUTES
+from dynamo.installed import FEATURES
 from tests.support.http_client import serving_client
+from tests.support.routes import ROUTES
 from tests.unit.http.nodes import running
 
 Json = Mapping[str, object]
 
-DOCUMENT = cast("Json", json.loads(json.dumps(openapi_document("1.2.3"))))
+DOCUMENT = cast("Json", json.loads(json.dumps(openapi_document("1.2.3", FEATURES))))
 PATHS = cast("Mapping[str, Mapping[str, Json]]", DOCUMENT["paths"])
 SCHEMAS: Mapping[str, Any] = cast("Mapping[str, Any]", DOCUMENT["components"])["schemas"]
 OPERATIONS = [

@@ -9,8 +9,9 @@
 The tests in `tests/chaos` are quick but use real nodes, so they are isolated like slow tests.
 """
 
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from unittest import mock
 
@@ -104,5 +105,7 @@ def _run_phase(item):
 
 def _extend_script_limit():
     """Charge less for a second of CPU. A slower clock would not do, since Lua reads its own."""
+    if find_spec("dynamo.features") is None:  # `.ci/bare` has deleted them
+        return nullcontext()
     sandbox = import_module("dynamo.features.redis.lua.sandbox")  # not before `disinherit`
     return mock.patch.object(sandbox, "_STEPS_PER_S", sandbox._STEPS_PER_S // _SCRIPT_PATIENCE)

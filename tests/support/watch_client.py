@@ -9,13 +9,14 @@ import aiohttp
 from jsonschema_rs import validator_for
 
 from dynamo.http.description import openapi_document_bytes
+from dynamo.installed import FEATURES
 
 WAIT_S = 30.0
 
 
 @cache
 def _event_validator():
-    components = json.loads(openapi_document_bytes("1.2.3"))["components"]
+    components = json.loads(openapi_document_bytes("1.2.3", FEATURES))["components"]
     return validator_for({"$ref": "#/components/schemas/WatchEvent", "components": components})
 
 

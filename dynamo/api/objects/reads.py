@@ -1,7 +1,6 @@
 """Reads of objects, and the views that clients get of them."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from dataclasses import replace
 from typing import Any, TypeVar
 
 from msgspec import structs
@@ -28,20 +27,16 @@ from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
-from dynamo.core.watch_limits import EVENT_BYTES_MAX
 from dynamo.errors import (
     DynamoError,
 )
 from dynamo.node.node import Node
-from dynamo.node.requests.key_request import ClockRead
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.tracing import Trace
 
 _T = TypeVar("_T")
 
 _WITHOUT_SIBLINGS = (Conflicts.LATEST, Conflicts.LAST_WRITE_WINS)
-
-_OVERSIZED_BODY = bytes(EVENT_BYTES_MAX + 1)
 
 
 class ObjectReads:
@@ -140,73 +135,6 @@ class ObjectReads:
                 return self._read_large_linearizable(request)
         return request
 
-    def read_for_watch(
-        self, key: Key, options: RequestOptions, scope: RequestScope
-    ) -> Work[tuple[bytes, ObjectView]]:
-        """Read an object without counting a hit, a miss or a latency. Also returns its encoded key.
-
-        The members of a large collection are not read.
-        """
-        return self.read(
-            key,
-            options,
-            scope,
-            self._watched_state_of,
-            self._watched_state_in_steps,
-            returns_value=False,
-            is_timed=False,
-        )
-
-    def _watched_state_of(
-        self, request: KeyRequest[Any], view: ObjectView | None = None
-    ) -> tuple[bytes, ObjectView]:
-        return request.encoded, self.view_of_finished_read(request, view, is_counted=False)
-
-    async def _watched_state_in_steps(self, request: KeyRequest[Any]) -> tuple[bytes, ObjectView]:
-        view = await self._read_uncounted(request) if request.size_bytes > VALUE_BYTES else None
-        return self._watched_state_of(request, view)
-
-    async def read_outline_for_watch(
-        self, key: Key, options: RequestOptions, scope: RequestScope
-    ) -> tuple[bytes, ObjectView] | None:
-        """Like `read_for_watch`, but fetches no bodies. The view has oversized placeholders.
-
-        Returns None unless the values are certainly too large for an event, or have expired.
-        """
-        properties = self._properties(key.bucket_type, key.bucket)
-        if properties.consistent:  # only its coordinator knows which state is final
-            return None
-        encoded = self._coordinator.encode_key(key)
-        read_outlines = self._node.change_subscriber.outlines.read
-        if not (outlines := await read_outlines(encoded)):
-            return None
-        request: ClockRead[None] = ClockRead(
-            self._coordinator.batcher.begin,
-            lambda _request: None,
-            key,
-            encoded,
-            self._node.ctx.clock_s() + scope.timeout_s,
-            read=properties.read_quorum(options),
-            conflicts=properties.conflicts,
-            is_counted=False,
-        )
-        await request
-        if not any(outline.clock().has_seen(request.found) for outline in outlines):
-            outlines = await read_outlines(encoded)  # the key may have changed in between
-        current = [outline for outline in outlines if outline.clock().has_seen(request.found)]
-        if not (current and request.primaries):
-            return None
-        request.state = current[0]
-        view = self.view_of_finished_read(request, is_counted=False)
-        # If some siblings are hidden or have expired, the others may fit an event.
-        if len(view.values) < len(view.state):
-            return None
-        values = [
-            (dot, value if value.deleted else replace(value, body=_OVERSIZED_BODY))
-            for dot, value in view.values
-        ]
-        return encoded, structs.replace(view, values=values)
-
     async def _read_large_linearizable(self, request: KeyRequest[_T]) -> _T:
         """Such a read runs as an internal update, which would not pass the memory gate."""
         request.source = current_client()
@@ -263,9 +191,9 @@ class ObjectReads:
         return view
 
     async def _read_in_steps(self, request: KeyRequest[Any]) -> ObjectView:
-        return self.view_of_finished_read(request, await self._read_uncounted(request))
+        return self.view_of_finished_read(request, await self.read_uncounted(request))
 
-    async def _read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
+    async def read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
         seen = request.state, request.conflicts, self._synchronised_now_ms, not request.primaries
         if request.query_results is not None or request.size_bytes <= VALUE_BYTES:
             return object_view_of(*seen, request.query_results, key_hash_for(request.key))

@@ -109,7 +109,7 @@ class ObjectWrites(ObjectReads):
             return PriorReadResult(self.view_of_finished_read(request), request.majority_votes)
 
         async def make_result_in_steps(request: KeyRequest[Any]) -> PriorReadResult:
-            return PriorReadResult(await self._read_uncounted(request), request.majority_votes)
+            return PriorReadResult(await self.read_uncounted(request), request.majority_votes)
 
         return await self.read(
             key, options, scope, make_result, make_result_in_steps, returns_value=False

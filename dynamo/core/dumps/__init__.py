@@ -1,1 +1,1 @@
-"""Dumps: their contents, their file format, and how a restore merges them into a cluster."""
+"""The rules of a restore that updates and tombstone collection apply (`features/dumps/`)."""

@@ -22,6 +22,8 @@ from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import CodecError
 
+REGION_CONFIG_BYTES_MAX: Final = 200_000
+
 NAME: Final = REGIONS + b"book"
 
 REGIONS_MAX: Final = 8

@@ -1,14 +1,10 @@
 """Builds all HTTP handlers of a node. Each route names one of them."""
 
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, TypeVar, cast
 
 from dynamo.api.api import Api
-from dynamo.core.bulk import bulk, transfers
-from dynamo.features.dumps.http.dump_handlers import DumpHandlers
-from dynamo.features.dumps.http.transfer_handlers import ImportExportHandlers
-from dynamo.features.regions.http.handlers import RegionHandlers
-from dynamo.features.watches.http.handlers import WatchHandlers
+from dynamo.core.bulk import bulk
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, StreamedReply
@@ -35,6 +31,8 @@ A bucket may have 64 KiB of them. Decoding, checking and encoding that much JSON
 loop for some milliseconds.
 """
 
+_T = TypeVar("_T")
+
 Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply | StreamedReply]]
 """Answers a request. It gets the names in the path, and the query."""
 
@@ -51,7 +49,6 @@ class ResourceHandlers:
         self.datatypes = DatatypeHandlers(api, self.objects, operations)
         json_bodies = BodyReader(api.memory, bulk.BYTES_MAX)
         self.versions = VersionHandlers(api, self.objects, json_bodies)
-        self.watches = WatchHandlers(api)
         self.bulk = BulkHandlers(api, json_bodies)
         self.transactions = TransactionHandlers(api, json_bodies)
         self.buckets = BucketHandlers(api, small_bodies)
@@ -64,11 +61,13 @@ class ResourceHandlers:
             api.admin.statistics.metrics, api.config.node_id, api.admin.health_if_known
         )
         self.users = UserHandlers(api, small_bodies)
-        self.regions = RegionHandlers(api, small_bodies)
-        self.dumps = DumpHandlers(api, small_bodies)
-        self.transfers = ImportExportHandlers(
-            api,
-            BodyReader(api.memory, api.config.object_bytes_max + transfers.PAGE_BYTES_MAX),
-        )
         self.admin = AdminHandlers(api)
         self.reports = api.admin
+        self._api = api
+        self._of_features = dict[object, object]()
+
+    def of_feature(self, handlers: Callable[[Api], _T]) -> _T:
+        """The handlers of an optional feature, which are built for its first route."""
+        if handlers not in self._of_features:
+            self._of_features[handlers] = handlers(self._api)
+        return cast("_T", self._of_features[handlers])

@@ -1,11 +1,9 @@
-"""All routes."""
+"""The routes of the store itself. Each optional feature adds its own."""
 
+from collections.abc import Iterable
 from typing import Final
 
-from dynamo.features.dumps.http import dump_routes as dumps
-from dynamo.features.dumps.http import transfer_routes as transfers
-from dynamo.features.regions.http import routes as regions
-from dynamo.features.watches.http import routes as watches
+from dynamo.api.api import Feature
 from dynamo.http.routes import (
     admin,
     buckets,
@@ -17,19 +15,21 @@ from dynamo.http.routes import (
     users,
     versions,
 )
+from dynamo.http.routes.route import HttpRoute
 
-ROUTES: Final = (
+STORE_ROUTES: Final = (
     *server.routes(),
     *buckets.routes(),
     *objects.routes(),
     *versions.routes(),
-    *watches.routes(),
     *bulk.routes(),
     *transactions.routes(),
     *datatypes.routes(),
     *admin.routes(),
-    *dumps.routes(),
-    *transfers.routes(),
     *users.routes(),
-    *regions.routes(),
 )
+
+
+def routes_with(features: Iterable[type[Feature]]) -> list[HttpRoute]:
+    """All routes of a node that has these features."""
+    return [*STORE_ROUTES, *(route for feature in features for route in feature.routes)]

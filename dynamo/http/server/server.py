@@ -34,12 +34,12 @@ class HttpServer:
         self._port = http_port(api.config)
         self._clients = clients
         self.dispatcher = Dispatcher(api, self._own_metrics())
-        self._watches = watches = self.dispatcher.watches
+        self._streams = streams = api.streams
         # Watches must leave half of the ordinary connections to requests.
         own_max = clients.watch_connections_max
-        watches.watches_max = min(watches.watches_max, own_max + clients.connections_max // 2)
+        streams.streams_max = min(streams.streams_max, own_max + clients.connections_max // 2)
         self.connections = ClientConnections(
-            clients.connections_max, lambda: min(watches.watch_count, own_max)
+            clients.connections_max, lambda: min(streams.stream_count, own_max)
         )
         self._overload_replies = OverloadReplies(self.dispatcher)
         self._listener = listener(self._new_connection, clients.backlog, api.tls)
@@ -75,7 +75,7 @@ class HttpServer:
             StartupError: the address cannot be listened on.
         """
         self.connections.is_draining = self.connections.is_stopped = False
-        self._watches.set_stopping(is_stopping=False)
+        self._streams.set_stopping(is_stopping=False)
         try:
             await self._listener.open(self._port.address)
         except OSError as error:
@@ -94,7 +94,7 @@ class HttpServer:
     async def stop(self) -> None:
         """Stop listening, finish the requests in flight, and close all connections."""
         await self._listener.close()
-        self._watches.set_stopping(is_stopping=True)
+        self._streams.set_stopping(is_stopping=True)
         self.dispatcher.gate.stop_queueing()
         await self.connections.drain()
         self.dispatcher.freezes.remove_port(self._listener)

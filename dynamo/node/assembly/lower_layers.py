@@ -136,10 +136,10 @@ class LowerLayers:
             shows_built_in=bool(ctx.config.redis_port),
         )
         self.view = view = ClusterView(ctx.me, ctx.cluster.partitions, properties)
-        self._facts = FactStore(engine, view.facts)
+        self.facts = FactStore(engine, view.facts)
         self.stores = Stores(ctx, view, engine)
         self.modes = UpdateModeSelector(view, self.stores.objects)
-        self._lineage_tracker = LineageTracker(view, engine, lineage, started)
+        self.lineage_tracker = LineageTracker(view, engine, lineage, started)
         self._votes = VoteRecord(engine)
 
     def _build_links(self, wire: Wire, level_max: int) -> None:
@@ -147,7 +147,7 @@ class LowerLayers:
         view = self.view
         stores = self.stores
         lock = self._level_lock
-        tracker = self._lineage_tracker
+        tracker = self.lineage_tracker
         votes = self._votes
         seed_check = SeedCheck(ctx, wire, lambda: self.links.peers)
         self.gate = MembershipGate(
@@ -163,7 +163,7 @@ class LowerLayers:
         program = partial(own_release_info, lock, level_max)
         self.rollback_check = RollbackCheck(view, stores.refill, self.gate)
         self.links = PeerLinks(ctx, view, self.gate, wire, tracker.lineage, program)
-        self._publisher = FactPublisher(view, self._facts, self.links.gossip)
+        self.publisher = FactPublisher(view, self.facts, self.links.gossip)
 
     def _build_senders(self) -> None:
         """Build the layers that an outgoing request passes, as listed in `peers/dispatch.py`."""
@@ -171,7 +171,7 @@ class LowerLayers:
         view = self.view
         objects = self.stores.objects
         state_bytes_max = ctx.config.siblings_bytes_max
-        epochs = EpochSynchroniser(view, self._facts, self.links.peers)
+        epochs = EpochSynchroniser(view, self.facts, self.links.peers)
         self._slow_link_sender = SlowLinkSender(
             ctx, self.links.peers, self.stores.watch, self.links.heartbeats.usual_round_trip_s
         )
@@ -206,7 +206,7 @@ class LowerLayers:
         self.stragglers = StragglerDetector(
             ctx, view, self.dispatch.send, self.links.peers, self.links.heartbeats
         )
-        self._senders = Senders(self.dispatch.send, batches, epochs, self.stragglers)
+        self.senders = Senders(self.dispatch.send, batches, epochs, self.stragglers)
 
     def _build_replica(self) -> None:
         ctx = self.ctx
@@ -220,21 +220,21 @@ class LowerLayers:
         self.replica = Replica(ctx, self.time, stores, acceptor)
         self.awaited_hints = AwaitedHints(ctx, view, send, self.stragglers)
         self.dispatch.awaited_hints = self.awaited_hints
-        self._guard = FlushAgreementGuard(ctx, view, self._facts, stores.refill, self.links.gossip)
+        self._guard = FlushAgreementGuard(ctx, view, self.facts, stores.refill, self.links.gossip)
 
     def _build_membership(self, level_max: int) -> None:
         ctx = self.ctx
         view = self.view
         links = self.links
-        send = self._senders.send
-        publisher = self._publisher
+        send = self.senders.send
+        publisher = self.publisher
         self._own = OwnMemberRecord(
             ctx,
             view,
             self.stores.refill,
             links.peers,
             self.gate,
-            start=self._lineage_tracker.lineage.last_start,
+            start=self.lineage_tracker.lineage.last_start,
             refused_s_max=self._name_taken_s_max,
         )
         self.upgrade = LevelUpgrader(
@@ -248,11 +248,11 @@ class LowerLayers:
         self.upgrade.on_prepared.append(links.disconnect_refused_peers)
         self.bucket_properties = BucketPropertyEditor(view, publisher)
         self.bucket_types = BucketTypeManager(
-            ctx, view, self._facts, links.peers, links.gossip, publisher
+            ctx, view, self.facts, links.peers, links.gossip, publisher
         )
         self._type_fence = TypeFence(view, self.stores, self.cluster_ms)
         self.type_remover = TypeRemover(
-            ctx, view, self.stores, self._facts, send, publisher, self.bucket_types
+            ctx, view, self.stores, self.facts, send, publisher, self.bucket_types
         )
         self.user_publisher = UserPublisher(view, send, publisher)
         self._lag_monitor = LagMonitor(
@@ -263,7 +263,7 @@ class LowerLayers:
             view,
             self.stores,
             links.peers,
-            start=self._lineage_tracker.lineage.last_start,
+            start=self.lineage_tracker.lineage.last_start,
             previous_start=self._previous_start,
             ordered_databases=lambda: self.modes.ordered,
         )

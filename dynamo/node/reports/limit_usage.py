@@ -5,10 +5,9 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.buckets.property_registry import CHANGED_BUCKETS_MAX, REGISTRY_BYTES_MAX, TYPES_MAX
-from dynamo.core.regions.region_config import NAME
+from dynamo.core.regions.region_config import NAME, REGION_CONFIG_BYTES_MAX
 from dynamo.core.reports.metadata_limits import WARNING_PERCENT, MetadataLimit
 from dynamo.core.support.metrics import Gauge, Metric
-from dynamo.features.regions.node.local_region import REGION_CONFIG_BYTES_MAX
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 

@@ -113,6 +113,8 @@ class Request(Message, Generic[R]):
 
 REQUESTS: dict[int, type[Request[Any]]] = {}
 REPLIES: dict[int, type[Reply]] = {}
+REQUEST_DECODERS: dict[int, Callable[[msgspec.Raw], Request[Any]]] = {}
+REPLY_DECODERS: dict[int, Callable[[msgspec.Raw], Reply]] = {}
 
 _Request = TypeVar("_Request", bound=Request[Any])
 
@@ -161,6 +163,7 @@ def request(
         cls.is_step = is_step
         cls.has_large_reply = has_large_reply
         _enter(cls, number, REQUESTS)
+        REQUEST_DECODERS[number] = msgspec.msgpack.Decoder(cls).decode
         return cls
 
     return declare
@@ -171,6 +174,7 @@ def reply(number: int) -> Callable[[type[R]], type[R]]:
 
     def declare(cls: type[R]) -> type[R]:
         _enter(cls, number, REPLIES)
+        REPLY_DECODERS[number] = msgspec.msgpack.Decoder(cls).decode
         return cls
 
     return declare

@@ -20,6 +20,7 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.values import Value
 from dynamo.errors import LevelTooLow, NotReady, QuorumError, RequestError
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.node import dump_reader
 from dynamo.features.dumps.rules.contents import (
     BucketEntry,
@@ -514,7 +515,9 @@ def test_restore_omits_properties_that_were_dormant_in_the_dump(level, effective
         origin = DumpOrigin("elsewhere", 1)
         header = msgspec.structs.replace(header, origin=origin, level=level, buckets=entries)
         request = RestorePreparation(header, apply_properties=apply_properties)
-        answer = await world.ask("n1", lambda api: api.dumps.prepare_restore(request))
+        answer = await world.ask(
+            "n1", lambda api: api.installed[DumpService].prepare_restore(request)
+        )
         assert answer.conflicts == []
         warnings = [note for note in answer.notes if "were not restored" in note]
         assert len(warnings) == (len(entries) if level < 4 else 0)

@@ -8,6 +8,7 @@ import pytest
 from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.ids import Bucket, Key
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import RestorePageRequest
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.one_object import bodies, context_in, read, remove, write
@@ -45,7 +46,7 @@ def dumps_after(*commands):
 async def restore(world, dump, **how):
     [page] = [page for page in dump[1] if page.keys]
     given = RestorePageRequest(dump[0].origin, page.keys, page.states, pieces=page.pieces, **how)
-    [outcome] = await world.ask("n2", lambda api: api.dumps.restore_page(given))
+    [outcome] = await world.ask("n2", lambda api: api.installed[DumpService].restore_page(given))
     return outcome
 
 
@@ -101,12 +102,14 @@ def test_restore_merges_large_key_when_primary_missed_chunks(properties):
         first, other, _ = world.node("n1").view.primaries(page.keys[0])
         world.crash(first)
         chunks = RestorePageRequest(header.origin, [], [], pieces=page.pieces)
-        await world.ask(other, lambda api: api.dumps.restore_page(chunks))
+        await world.ask(other, lambda api: api.installed[DumpService].restore_page(chunks))
         await world.start(first)
         await asyncio.sleep(3)
         head = RestorePageRequest(header.origin, page.keys, page.states)
         for outcome in ("restored", "kept"):
-            assert await world.ask(first, lambda api: api.dumps.restore_page(head)) == [outcome]
+            assert await world.ask(
+                first, lambda api: api.installed[DumpService].restore_page(head)
+            ) == [outcome]
             assert await redis(world, first, "ZADD k 1 p0", "ZCARD k") == [0, 800]
 
     run(scenario)

@@ -7,6 +7,7 @@ import pytest
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.quorums.quorum import WriteQuorum
+from dynamo.features.dumps.node.dump_reader import DumpReader
 from dynamo.node.extensions.coverage import scans
 from tests.simulation.support.asking import put
 from tests.simulation.support.scenario import in_world
@@ -22,7 +23,7 @@ OPTIONS = WorldOptions(nodes=4, partitions=8)
 
 
 async def find_empty(world):
-    return await world.call("n1", lambda node: node.dump_reader.find_empty(NAMES))
+    return await world.call("n1", lambda node: node.installed[DumpReader].find_empty(NAMES))
 
 
 def test_nothing_counts_as_empty_while_w_nodes_are_down():

@@ -19,6 +19,7 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.node import dump_restorer
 from dynamo.features.dumps.node.dump_restorer import DumpRestorer
 from dynamo.features.dumps.rules.contents import DumpOrigin, KeySelection, RestoreKeysRequest
@@ -66,7 +67,7 @@ def run(scenario, seed=1, excused=()):
 
 async def begin(world, dump, node="n1", **options):
     request = RestoreKeysRequest(origin=dump[0].origin, dumped_ms=dump[0].began_at_ms, **options)
-    begun = await world.ask(node, lambda api: api.dumps.restore_keys(request))
+    begun = await world.ask(node, lambda api: api.installed[DumpService].restore_keys(request))
     redis_db = encode_bucket(Bucket(b"redis", b"0"))
     generations = {redis_db: 0} | begun.generations
     return replace(
@@ -81,7 +82,9 @@ async def send(world, dump, request, node="n1"):
     verdicts = Counter()
     for page in dump[1]:
         part = replace(request, keys=page.keys, states=page.states, pieces=page.pieces)
-        done = await world.ask(node, lambda api, part=part: api.dumps.restore_keys(part))
+        done = await world.ask(
+            node, lambda api, part=part: api.installed[DumpService].restore_keys(part)
+        )
         assert len(done.verdicts) == len(page.keys)
         verdicts.update(done.verdicts)
     return verdicts
@@ -337,7 +340,7 @@ def test_slow_roll_back_does_not_undelete_what_was_removed_meanwhile(change):
         await redis(world, "n2", "DEL k" if change == "delete" else "EXPIRE k 1", "LPOP jobs")
         for _ in range(7):  # other pages
             await asyncio.sleep(50)
-            await world.ask("n3", lambda api: api.dumps.restore_keys(request))
+            await world.ask("n3", lambda api: api.installed[DumpService].restore_keys(request))
         assert await send(world, dump, request) == {"changed": 5}
 
         await asyncio.sleep(340)
@@ -378,7 +381,7 @@ def test_slow_and_resumed_restore_keeps_later_deletes(is_own, options):
         await redis(world, "n2", "DEL s", "LPOP jobs", "DEL k")
         for _ in range(4):
             await asyncio.sleep(50)
-            await world.ask("n3", lambda api: api.dumps.restore_keys(request))
+            await world.ask("n3", lambda api: api.installed[DumpService].restore_keys(request))
         resumed = await begin(world, dump, "n2", **options)
         assert await send(world, dump, resumed) == {"changed" if request.undelete else "deleted": 8}
 

@@ -20,6 +20,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, ConditionFailed, OutOfSpace, RequestError
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import RestorePageRequest
 from dynamo.node.calls import await_commit
 from dynamo.node.requests.scope import RequestScope
@@ -441,7 +442,7 @@ def test_restore_rejects_key_with_siblings():
     async def _(world, *_):
         given = RestorePageRequest(header.origin, page.keys, page.states, True, page.pieces)
         with pytest.raises(BadRequest, match="siblings"):
-            await world.ask("n1", lambda api: api.dumps.restore_page(given))
+            await world.ask("n1", lambda api: api.installed[DumpService].restore_page(given))
 
 
 @pytest.mark.parametrize("change", ["join", "leave", 5, 1])

@@ -14,6 +14,7 @@ from dynamo.core.datatypes import updates
 from dynamo.core.ids import encode_key
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest, CodecError, NotReady
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.node import chunk_dumper as dumps
 from dynamo.features.dumps.rules.contents import DumpCursor, DumpPageRequest, KeySelection
 from dynamo.features.dumps.rules.tries import ChunkOrderChecker
@@ -387,7 +388,9 @@ def test_restore_undeletes_large_key():
 def test_dump_never_omits_members_silently():
     @story(excused=DAMAGE)
     async def _(world):
-        begun = await world.ask("n1", lambda api: api.dumps.begin_dump(KeySelection()))
+        begun = await world.ask(
+            "n1", lambda api: api.installed[DumpService].begin_dump(KeySelection())
+        )
         of_format_1 = DumpPageRequest(
             origin=begun.header.origin,
             selection=KeySelection(),
@@ -396,7 +399,7 @@ def test_dump_never_omits_members_silently():
             cursor=DumpCursor(world.node("n1").ring.partition_of(encode_key(KEY))),
         )
         with pytest.raises(BadRequest):
-            await world.ask("n1", lambda api: api.dumps.read_page(of_format_1))
+            await world.ask("n1", lambda api: api.installed[DumpService].read_page(of_format_1))
         for name in world.names:
             world.crash(name)
             rot(world, name, rows_at(world, name)[:1])

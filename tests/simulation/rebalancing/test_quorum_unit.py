@@ -11,6 +11,7 @@ from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest, NotReady
+from dynamo.features.dumps.node.dump_reader import DumpReader
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import delete, key_of, put
 from tests.simulation.support.copies import holders, primaries
@@ -149,7 +150,10 @@ def test_absent_machine_counts_once():
     async def scenario(world):
         await world.start_all()
         await crash(world, THIRD_MACHINE)
-        assert await world.call("n1", lambda node: node.dump_reader.find_empty(unused)) == unused
+        assert (
+            await world.call("n1", lambda node: node.installed[DumpReader].find_empty(unused))
+            == unused
+        )
         await delete(world, "n1", KEYS[0], READ, WRITE, conflicts=Conflicts.LATEST)
         assert not holders(world, KEYS[0])
         await flush(world)
@@ -158,7 +162,9 @@ def test_absent_machine_counts_once():
         assert units(world) == {QuorumUnit.MACHINE}
 
         await crash(world, ["n5"])
-        assert not await world.call("n1", lambda node: node.dump_reader.find_empty(unused))
+        assert not await world.call(
+            "n1", lambda node: node.installed[DumpReader].find_empty(unused)
+        )
         await delete(world, "n1", KEYS[0], READ, WRITE, conflicts=Conflicts.LATEST)
         assert holders(world, KEYS[0])
         with pytest.raises(NotReady, match="2 machines"):

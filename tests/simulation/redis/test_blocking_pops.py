@@ -10,6 +10,7 @@ from chaos.simulation.world import until
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import PeerLost
 from dynamo.features.redis.node.blocking_pops.wait_queues import LEASE_S, WaitQueues
+from dynamo.features.redis.node.blocking_pops.waiters import BlockedPopRegistry
 from dynamo.rpc.messages.replicas import ForwardUpdate
 from dynamo.rpc.peers import Peers
 from dynamo.storage.tables import Table
@@ -26,7 +27,7 @@ FOUR = replace(THREE, nodes=4)
 
 async def waiting(world, node, keys="k", wait_s=0):
     """The task of a pop whose tickets have arrived."""
-    waiters = world.node(node).waiters
+    waiters = world.node(node).installed[BlockedPopRegistry]
     before, task = (
         len(waiters),
         asyncio.create_task(run_command(world, node, f"BLPOP {keys} {wait_s}")),
@@ -148,7 +149,7 @@ def test_idle_waiters_send_no_per_waiter_messages():
         without = await in_ten_seconds()
         pops = asyncio.gather(*[run_command(world, first, f"BLPOP k{at} 14") for at in range(300)])
         await asyncio.sleep(3)
-        assert len(world.node(first).waiters) == 300
+        assert len(world.node(first).installed[BlockedPopRegistry]) == 300
         assert await in_ten_seconds() < without + 100
         assert await pops == [None] * 300
 

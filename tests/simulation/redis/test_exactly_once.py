@@ -14,6 +14,7 @@ from dynamo.core.datatypes.operations import Pop
 from dynamo.errors import DynamoError
 from dynamo.features.redis.api import operations
 from dynamo.features.redis.api.renames import RenameCommand
+from dynamo.features.redis.api.services import RedisServices
 from tests.simulation.support.redis_clients import Error, RedisConnection, send
 from tests.simulation.support.redis_scenarios import KEY, THREE, run_command, story
 
@@ -61,7 +62,9 @@ def test_timed_out_pipeline_loses_no_elements():
 def test_pop_is_applied_only_if_reply_can_meet_deadline(through, round_trips, spare_s):
     async def pop(api):
         timeout_s = round_trips * 0.2 + spare_s
-        [done] = await api.operations.run([(KEY, [Pop(Kind.LIST, 1)])], timeout_s, None)
+        [done] = await api.installed[RedisServices].operations.run(
+            [(KEY, [Pop(Kind.LIST, 1)])], timeout_s, None
+        )
         return ("refused" if done.definite else "lost") if isinstance(done, DynamoError) else "job"
 
     @story(apart(0.1))

@@ -15,6 +15,7 @@ from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.core.versioning.stamps import latest_timestamp_us
 from dynamo.errors import NotReady
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import DumpCursor, DumpPageRequest, KeySelection
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.requests.scope import RequestScope
@@ -349,7 +350,9 @@ def test_dump_does_not_expire_keys_using_unsynchronized_clock():
         await run_command(world, "n1", "SET k v EX 1800")
         world.set_clock("n1", HOUR_MS)
         await asyncio.sleep(2)
-        begun = await world.ask("n1", lambda api: api.dumps.begin_dump(KeySelection()))
+        begun = await world.ask(
+            "n1", lambda api: api.installed[DumpService].begin_dump(KeySelection())
+        )
         types = [entry.bucket_type for entry in begun.header.buckets]
         wanted = DumpPageRequest(
             origin=begun.header.origin,
@@ -359,7 +362,7 @@ def test_dump_does_not_expire_keys_using_unsynchronized_clock():
             cursor=DumpCursor(),
             best_effort=False,
         )
-        page = await world.ask("n1", lambda api: api.dumps.read_page(wanted))
+        page = await world.ask("n1", lambda api: api.installed[DumpService].read_page(wanted))
         assert (len(page.keys), page.cursor.partition) == (1, 8)
 
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.world import WorldOptions
+from dynamo.features.redis.api.services import RedisServices
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 
@@ -13,8 +14,8 @@ pytestmark = pytest.mark.simulation
 
 async def counted(world, node):
     async def count(api):
-        await api.databases.refresh_key_counts()
-        return next(iter(api.databases.counts.values()))
+        await api.installed[RedisServices].databases.refresh_key_counts()
+        return next(iter(api.installed[RedisServices].databases.counts.values()))
 
     return await world.ask(node, count)
 

@@ -9,6 +9,7 @@ from chaos.simulation.world import WorldOptions
 from dynamo.errors import DeadlineExceeded
 from dynamo.features.redis.messages.pubsub import DeliverMessages
 from dynamo.features.redis.node.pubsub import feed
+from dynamo.features.redis.node.pubsub.broker import Broker
 from dynamo.node.calls import call
 from tests.planted import pubsub_bugs
 from tests.simulation.support.pubsub import counted, publish, subscribed, texts
@@ -76,7 +77,7 @@ def test_no_message_is_lost_while_node_loads_subscriptions(monkeypatch):
         await world.start("n1")
         await world.call("n1", lambda node: node.wait_until_joined())
         await publish(world, "n1", "m", 299)
-        assert world.node("n1").broker.polls.unsynced_peers()
+        assert world.node("n1").installed[Broker].polls.unsynced_peers()
         assert texts(socket) == ["m"]
 
     in_cluster(story)

@@ -14,7 +14,9 @@ from dynamo.core.datatypes.operations import Update
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.values import Value
+from dynamo.features.regions.node.admin.region_commands import RegionCommands
 from dynamo.features.regions.node.link import RegionLink
+from dynamo.features.regions.node.regions import RegionReplication
 from dynamo.node.requests.scope import RequestScope
 from dynamo.rpc.region_wire import PlainRegionWire
 from dynamo.settings.schema import ClusterConfig
@@ -156,7 +158,9 @@ class Globe:
             (one.name for one in world.machines.values() if one.is_serving and not one.is_paused),
             None,
         )
-        return await world.ask(at or world.names[0], lambda api: command(api.regions))
+        return await world.ask(
+            at or world.names[0], lambda api: command(api.installed[RegionCommands])
+        )
 
     async def turn(self, name, other, state):
         await self.operate(
@@ -276,4 +280,4 @@ def on_globe(story, options=None, *, seed=0, excused=()):
 
 
 def link_of(globe, machine) -> RegionLink:
-    return globe.world_of(machine).node(machine).regions._link
+    return globe.world_of(machine).node(machine).installed[RegionReplication]._link

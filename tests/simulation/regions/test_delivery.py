@@ -9,6 +9,7 @@ from chaos.simulation.world import until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.regions.region_config import ShareStage
 from dynamo.errors import DeadlineExceeded
+from dynamo.features.regions.node.regions import RegionReplication
 from dynamo.features.regions.node.sending import anti_entropy
 from dynamo.node.streaming.new_replicas import IncomingPartitionCopier
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
@@ -157,7 +158,7 @@ def test_lag_accounts_for_keys_dropped_from_full_queue(monkeypatch):
             await globe.put("eu1", key, "new")
         globe.heal("eu", "us")
         eu1, us = globe.worlds["eu"].node("eu1"), globe.cards["us"].identity
-        await until(lambda: eu1.regions.channels.lag_s(us) == 0, within_s=30)
+        await until(lambda: eu1.installed[RegionReplication].channels.lag_s(us) == 0, within_s=30)
         assert all(globe.holders(key, ["us"]) for key in keys)
 
     on_globe(story, options_of(10.0, link_queue_keys_max=2))

@@ -16,6 +16,7 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.users.changes import UserChange
 from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import (
     KeySelection,
     RestoreKeysRequest,
@@ -156,8 +157,12 @@ def test_initial_sync_blocks_only_dumps_of_that_bucket():
         us, carts = globe.worlds["us"], CARTS.encode()
         for selection in (KeySelection(), KeySelection(carts), KeySelection(carts, b"b")):
             with pytest.raises(NotReady, match="initial sync"):
-                await us.ask("us1", lambda api, it=selection: api.dumps.begin_dump(it))
-        await us.ask("us1", lambda api: api.dumps.begin_dump(KeySelection(b"default")))
+                await us.ask(
+                    "us1", lambda api, it=selection: api.installed[DumpService].begin_dump(it)
+                )
+        await us.ask(
+            "us1", lambda api: api.installed[DumpService].begin_dump(KeySelection(b"default"))
+        )
 
     on_globe(story, CALM)
 
@@ -174,9 +179,9 @@ def test_dump_of_another_region_does_not_resurrect_a_collected_key():
         for undelete, outcome in ((False, "deleted"), (True, "restored")):
             given = RestorePageRequest(dump[0].origin, page.keys, page.states, undelete)
             us = globe.worlds["us"]
-            assert await us.ask("us1", lambda api, it=given: api.dumps.restore_page(it)) == [
-                outcome
-            ]
+            assert await us.ask(
+                "us1", lambda api, it=given: api.installed[DumpService].restore_page(it)
+            ) == [outcome]
 
     on_globe(story, CALM)
 
@@ -191,7 +196,7 @@ def test_other_region_does_not_collect_a_key_during_a_roll_back():
         request = RestoreKeysRequest(
             origin=header.origin, dumped_ms=header.began_at_ms, roll_back=True, undelete=True
         )
-        await eu.ask("eu1", lambda api: api.dumps.restore_keys(request))
+        await eu.ask("eu1", lambda api: api.installed[DumpService].restore_keys(request))
         await globe.delete("eu1", KEY)
         await asyncio.sleep(200)
         assert globe.holders(KEY, ["eu"])

@@ -12,10 +12,10 @@ from dynamo.api.api import Api
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import grants_of
-from dynamo.http.routes.table import ROUTES
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.restoring import detach
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
+from tests.support.routes import ROUTES
 
 pytestmark = pytest.mark.simulation
 

@@ -89,7 +89,7 @@ def test_isolated_machine_sends_clients_away_although_it_has_most_nodes():
 
 def test_isolated_machine_finds_no_stragglers_and_takes_over_no_keys():
     async def suspect_others(node):
-        guard = TakeoverGuard(node.ctx, node.view, node.links, node._senders)
+        guard = TakeoverGuard(node.ctx, node.view, node.links, node.senders)
         asked_s = node.ctx.stopwatch_s()
         with pytest.raises(DeadlineExceeded):
             await guard.skip_silent(["n5"], node.ctx.clock_s() + 0.6)

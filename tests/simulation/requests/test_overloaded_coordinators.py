@@ -32,7 +32,7 @@ def overload(world: World, name: NodeId, asked: list[NodeId]) -> None:
         asked.append(name)
         raise Overloaded(f"{name} has too much to do")
 
-    world.node(name)._versions.change_own_copies = refuse
+    world.node(name).versions.change_own_copies = refuse
 
 
 def test_write_goes_to_next_primary_if_first_is_overloaded() -> None:

@@ -12,6 +12,7 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import QuorumError
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import RestorePageRequest
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.storage.engine import DeleteRow
@@ -594,7 +595,9 @@ def test_restore_waits_for_lagging_primary_only_if_needed_for_quorum(is_needed):
         began_s = world.loop.time()
         for page in dump[1]:
             given = RestorePageRequest(dump[0].origin, page.keys, page.states, True, page.pieces)
-            await world.ask("n2", lambda api, given=given: api.dumps.restore_page(given))
+            await world.ask(
+                "n2", lambda api, given=given: api.installed[DumpService].restore_page(given)
+            )
         assert (world.loop.time() - began_s > 0.5) == is_needed
         assert await send(world, "n2", "LLEN k0", "LLEN k1") == [1, 1]
 

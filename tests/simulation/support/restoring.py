@@ -9,6 +9,7 @@ from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import RequestError
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import (
     DumpCursor,
     DumpPageRequest,
@@ -55,7 +56,7 @@ async def take_dump(
     world, at="n1", selection=EVERYTHING, *, best_effort=False, strict=True, between=None
 ):
     """The header and the pages. With `between`, failures are retried, as the command does."""
-    begun = await world.ask(at, lambda api: api.dumps.begin_dump(selection))
+    begun = await world.ask(at, lambda api: api.installed[DumpService].begin_dump(selection))
     header = begun.header
     pages = []
     cursor = DumpCursor()
@@ -72,13 +73,17 @@ async def take_dump(
         )
         try:
             pages.append(
-                await world.ask(at, lambda api, wanted=wanted: api.dumps.read_page(wanted))
+                await world.ask(
+                    at, lambda api, wanted=wanted: api.installed[DumpService].read_page(wanted)
+                )
             )
             cursor = pages[-1].cursor
         except RequestError:
             if between is None:
                 raise
-            begun = await world.ask(at, lambda api: api.dumps.begin_dump(selection))
+            begun = await world.ask(
+                at, lambda api: api.installed[DumpService].begin_dump(selection)
+            )
         if between is not None:
             await between()
     return header, pages
@@ -86,7 +91,7 @@ async def take_dump(
 
 async def prepared(world, dump, *, keep_properties=False):
     asked = RestorePreparation(dump[0], keep_properties)
-    return await world.ask("n1", lambda api: api.dumps.prepare_restore(asked))
+    return await world.ask("n1", lambda api: api.installed[DumpService].prepare_restore(asked))
 
 
 async def restore_dump(world, dump, at="n1", *, undelete=False):
@@ -94,7 +99,11 @@ async def restore_dump(world, dump, at="n1", *, undelete=False):
     outcomes = Counter()
     for page in dump[1]:
         given = RestorePageRequest(dump[0].origin, page.keys, page.states, undelete, page.pieces)
-        outcomes.update(await world.ask(at, lambda api, given=given: api.dumps.restore_page(given)))
+        outcomes.update(
+            await world.ask(
+                at, lambda api, given=given: api.installed[DumpService].restore_page(given)
+            )
+        )
     return outcomes
 
 

@@ -6,13 +6,14 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from dynamo.core.ids import Bucket
+from dynamo.features.watches.api.service import WatchService
 from tests.simulation.watches.scene import play
 
 pytestmark = pytest.mark.simulation
 
 
 def topics_of(scene):
-    return scene.world.machines["n1"].api._watches._topics
+    return scene.world.machines["n1"].api.installed[WatchService]._topics
 
 
 def partial_listings(scene):

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from dynamo.features.watches.api.service import WatchService
 from tests.simulation.watches.scene import play
 
 pytestmark = pytest.mark.simulation
@@ -20,7 +21,7 @@ def test_range_reads_only_its_keys_and_outlives_another_of_its_scope():
         latest = await scene.watch("n1", "prefix=m&start=m4")
         earliest = await scene.watch("n1", "prefix=m&end=m1")
         assert (keys_of(latest), keys_of(earliest)) == (["m4", "m5"], ["m1"])
-        metrics = scene.world.machines["n1"].api._watches.metrics()
+        metrics = scene.world.machines["n1"].api.installed[WatchService].metrics()
         assert [metric.read() for metric in metrics if metric.name == "watch_reads"] == [3]
         earliest.transport.close()
         await asyncio.sleep(1)

@@ -8,6 +8,7 @@ import pytest
 from chaos.simulation.links import Cut
 from dynamo.errors import DeadlineExceeded
 from dynamo.features.watches.api import followed_keys
+from dynamo.features.watches.api.service import WatchService
 from dynamo.features.watches.rules import pending_changes
 from tests.planted import watch_bugs
 from tests.simulation.swarm.healing.faults import HandoffThrottle
@@ -234,7 +235,7 @@ def reads_that_keep_failing_become_rare():
         async def fail(*_arguments):
             raise DeadlineExceeded(definite=True)
 
-        follower = scene.world.machines["n1"].api._watches._topics.follower
+        follower = scene.world.machines["n1"].api.installed[WatchService]._topics.follower
         with patch.object(follower, "_fetch", fail):
             await scene.watch("n1")
             await asyncio.sleep(60)

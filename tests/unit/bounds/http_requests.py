@@ -25,13 +25,14 @@ from dynamo.core.versioning.siblings import Siblings
 from dynamo.http.description import openapi_document_bytes
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.routes.route import OBJECTS, placeholders_in
-from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.heads import HEADER_LINE_BYTES_MAX
+from dynamo.installed import FEATURES
 from tests.search import sized
 from tests.support.http_client import connected, serving
+from tests.support.routes import ROUTES
 from tests.unit.http.nodes import running
 
-_SCHEMAS = json.loads(openapi_document_bytes("0"))["components"]["schemas"]
+_SCHEMAS = json.loads(openapi_document_bytes("0", FEATURES))["components"]["schemas"]
 _PASSWORD = "of this start"
 _USUAL = {
     "Host": "localhost",

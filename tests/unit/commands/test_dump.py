@@ -22,6 +22,8 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.errors import NotReady
 from dynamo.features.dumps.commands import dump_requests, restore_pages
 from dynamo.features.dumps.node import dump_reader, dump_restorer
+from dynamo.features.dumps.node.dump_reader import DumpReader
+from dynamo.features.dumps.node.dump_restorer import DumpRestorer
 from dynamo.features.dumps.rules.contents import BucketEntry, DumpCursor, DumpGaps
 from dynamo.node.extensions.coverage import scans
 from dynamo.system.times import format_time
@@ -63,14 +65,14 @@ class Served:
         return {name async for name in self.bucket.list_keys()}
 
     def fail_pages(self, *, after, times):
-        page, verdicts = self.node.dump_reader.read_page, [False] * after + [True] * times
+        page, verdicts = self.node.installed[DumpReader].read_page, [False] * after + [True] * times
 
         async def failing(wanted):
             if verdicts and verdicts.pop(0):
                 raise NotReady("n2 is down")
             return await page(wanted)
 
-        self.node.dump_reader.read_page = failing
+        self.node.installed[DumpReader].read_page = failing
 
 
 @asynccontextmanager
@@ -235,12 +237,12 @@ async def test_restore_reproduces_defaults_without_changing_another_bucket(file)
 
 async def test_restore_applies_same_validation_to_pipe_and_file():
     async with served(NAMES) as source, served() as target:
-        page = source.node.dump_reader.read_page
+        page = source.node.installed[DumpReader].read_page
 
         async def lacking(wanted):
             return replace(await page(wanted), may_lack=True)
 
-        source.node.dump_reader.read_page = lacking
+        source.node.installed[DumpReader].read_page = lacking
         await source.run("dump", str(DUMP))
         for words, status, message in [
             (("--bucket", "typo"), 1, "no key"),
@@ -268,7 +270,7 @@ async def test_restore_conflict_prints_resolution_command():
 @pytest.mark.parametrize("damaged", ["first", "last"])
 async def test_dump_omits_invalid_key_and_fails(damaged):
     async with served(NAMES) as source, served() as target:
-        read_page = source.node.dump_reader.read_page
+        read_page = source.node.installed[DumpReader].read_page
 
         async def with_malformed_state(wanted):
             page = await read_page(wanted)
@@ -278,7 +280,7 @@ async def test_dump_omits_invalid_key_and_fails(damaged):
                 return replace(page, keys=[key, *page.keys], states=[b"?", *page.states])
             return page
 
-        source.node.dump_reader.read_page = with_malformed_state
+        source.node.installed[DumpReader].read_page = with_malformed_state
         for words in (["-"], [str(DUMP)], ["--resume", str(DUMP)]):
             if "--resume" in words:
                 DUMP.rename(PARTIAL)
@@ -329,7 +331,7 @@ async def test_only_empty_buckets_get_the_dumped_default_ttl(is_piped):
 async def test_gaps_are_stored_in_the_file_and_reported():
     async with served(NAMES) as source:
         assert (await source.run("dump", "--detailed-exit-code", "-")).exit_code == 0
-        read_page = source.node.dump_reader.read_page
+        read_page = source.node.installed[DumpReader].read_page
 
         async def without_n3(wanted):
             if wanted.strict:
@@ -337,7 +339,7 @@ async def test_gaps_are_stored_in_the_file_and_reported():
             gaps = DumpGaps(("n3",), (Bucket(b"default", b"clicks"),))
             return replace(await read_page(wanted), gaps=gaps)
 
-        source.node.dump_reader.read_page = without_n3
+        source.node.installed[DumpReader].read_page = without_n3
         assert (await source.run("dump", "--strict", "--retry", "0", "-")).exit_code == 1
         results = [await source.run("dump", str(DUMP))]
         DUMP.rename(PARTIAL)
@@ -417,17 +419,17 @@ async def test_interrupted_roll_back_is_continued_and_a_finished_one_is_not():
     async with served(NAMES, wall_ms=lambda: now_ms) as own:
         await own.run("dump", str(DUMP))
         await own.bucket.put_many(dict.fromkeys(NAMES, b"bad"))
-        restore_page = own.node.dump_restorer.restore_page
+        restore_page = own.node.installed[DumpRestorer].restore_page
 
         async def failing(states, *more):
             if states:
                 raise NotReady("n2 is down")
             return []
 
-        own.node.dump_restorer.restore_page = failing
+        own.node.installed[DumpRestorer].restore_page = failing
         words = "restore", "--roll-back", "--retry", "0", str(DUMP)
         assert (await own.run(*words)).exit_code == 1
-        own.node.dump_restorer.restore_page = restore_page
+        own.node.installed[DumpRestorer].restore_page = restore_page
         now_ms += 1
         await own.bucket.put_many(dict.fromkeys(("k1", "k3"), b"later"))
         assert (await own.run(*words, "--bucket", "b", "--key", "k3")).exit_code == 0
@@ -451,7 +453,7 @@ async def test_resumed_restore_of_another_cluster_keeps_later_deletes(monkeypatc
         await source.run("dump", str(DUMP))
         words = "restore", "--undelete", "--retry", "0", str(DUMP)
         with monkeypatch.context() as patch:
-            patch.setattr(target.node.dump_restorer, "end_restore", failing)
+            patch.setattr(target.node.installed[DumpRestorer], "end_restore", failing)
             assert (await target.run(*words)).exit_code == 1
         now_ms += 100
         await (target.bucket.delete("k1") if change == "delete" else target.bucket.flush())
@@ -506,12 +508,12 @@ async def test_flush_during_a_roll_back_is_undone_only_with_before(monkeypatch):
             return []
 
         await own.run("dump", str(DUMP))
-        monkeypatch.setattr(own.node.dump_reader, "wait_for_hints", flush)
+        monkeypatch.setattr(own.node.installed[DumpReader], "wait_for_hints", flush)
         command = "restore", "--roll-back", "--undelete", str(DUMP)
         done = await own.run(*command)
         assert (done.exit_code, await own.names()) == (1, set())
         assert "default/b was flushed" in done.stderr
-        monkeypatch.delattr(own.node.dump_reader, "wait_for_hints")
+        monkeypatch.delattr(own.node.installed[DumpReader], "wait_for_hints")
         again = await own.run(*command)
         assert (again.exit_code, await own.names()) == (1, set())
         [before] = re.findall(r"--before=[^,]+", again.stderr)

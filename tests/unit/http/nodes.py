@@ -12,6 +12,7 @@ from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Address, NodeId
 from dynamo.core.rebalancing.transitions import with_members
+from dynamo.installed import FEATURES
 from dynamo.node.membership import cluster_joiner
 from dynamo.node.node import Node
 from dynamo.node.requests.key_request import ClockRead, WriteRequest
@@ -90,6 +91,7 @@ async def running(*, n_val=1, joins=True, engine=None, http_port=0, wall_ms=None
         wire=NoNetwork(),
         rng=random.Random(1),
         wall_ms=wall_ms or (lambda: STARTED_AT_MS),
+        features=FEATURES,
     )
     await node.start()
     try:

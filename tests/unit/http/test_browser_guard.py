@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from dynamo.core.ids import NodeId
-from dynamo.http.routes.table import ROUTES
 from dynamo.net.browser_guard import allowed_hosts_of, refusal_reason
 from dynamo.settings.schema import NodeConfig
 from tests.support.http_client import PLAIN, connected, serving
+from tests.support.routes import ROUTES
 from tests.unit.http.nodes import running
 
 HERE = "127.0.0.1:8098"

@@ -5,9 +5,9 @@ import pytest
 
 from dynamo.http.paths import DATA_PATHS
 from dynamo.http.routes.route import ADMIN
-from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.shedding import method_of_simple_request
 from tests.support.http_client import connected, serving, serving_client
+from tests.support.routes import ROUTES
 from tests.unit.http.nodes import running
 
 SHOP, K = "https://shop.example", "/buckets/b/keys/k"

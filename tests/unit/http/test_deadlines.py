@@ -5,10 +5,10 @@ import itertools
 import pytest
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.heads import decode_header_fields_cached
 from dynamo.http.server.shedding import method_of_simple_request
 from tests.support.http_client import PLAIN, connected, serving
+from tests.support.routes import ROUTES
 from tests.unit.http.authenticated import front_end
 from tests.unit.http.nodes import STARTED_AT_MS, running, until
 

@@ -15,9 +15,9 @@ from dynamo.core.ids import Key
 from dynamo.core.support.error_codes import DEFAULT_CODES
 from dynamo.http.failures import reply_for_error
 from dynamo.http.quorum_texts import quorum_explanation
-from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.shedding import OverloadReplies
 from tests.support.http_client import serving, serving_client
+from tests.support.routes import ROUTES
 from tests.unit.http.nodes import add_members, running
 
 KEY = "/buckets/b/keys/k"

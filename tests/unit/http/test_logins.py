@@ -12,9 +12,9 @@ from dynamo.api import password_checks
 from dynamo.api.logins import ConnectionOrigin
 from dynamo.core.users.passwords import generate_password, hash_generated_password
 from dynamo.core.users.permissions import OF_CLUSTER, OF_TYPES, Permission
-from dynamo.http.routes.table import ROUTES
 from dynamo.http.server import connection
 from tests.support.http_client import PLAIN
+from tests.support.routes import ROUTES
 from tests.unit.http.authenticated import ADMIN, basic, front_end
 
 NAMES = {

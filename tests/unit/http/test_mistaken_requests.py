@@ -14,7 +14,7 @@ import pytest
 
 from dynamo.http import ignored_input, misspelled_headers
 from dynamo.http.openapi.parameters import PARAMETERS
-from dynamo.http.routes.table import ROUTES
+from tests.support.routes import ROUTES
 
 JSON = {"Content-Type": "application/json"}
 KEY = "/buckets/b/keys/k"

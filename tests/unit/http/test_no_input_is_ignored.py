@@ -20,9 +20,9 @@ from dynamo.http.openapi.answers import HEADERS
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
 from dynamo.http.request import HttpRequest
 from dynamo.http.router import input_checker_of
-from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.heads import decode_header_fields
 from tests.support.http_client import PLAIN
+from tests.support.routes import ROUTES
 from tests.unit.http.authenticated import ADMIN, front_end
 
 JSON = {"Content-Type": "application/json"}

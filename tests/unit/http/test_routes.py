@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from dynamo.http.paths import PathNames, PathStyle, PathTable, decode_path_part
 from dynamo.http.render import object_path
-from dynamo.http.routes.table import ROUTES
+from tests.support.routes import ROUTES
 
 OLD, BUCKETS, TYPES = PathStyle.OLD, PathStyle.BUCKETS, PathStyle.TYPES
 

@@ -19,6 +19,7 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
 from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.api.services import RedisServices
 from dynamo.node.extensions.collections import member_reads
 from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
 from dynamo.node.requests.reads.finality import Finality
@@ -154,6 +155,8 @@ async def test_read_reserves_memory_for_the_selected_values(monkeypatch, is_orde
                 LinearizableReads, "finality_of", lambda *_: Finality.NEEDS_COORDINATOR
             )
         memory = at.api.new_answer_memory()
-        await at.api.operations.run([(KEY, [ReadKey(InRange(None, count=10))])], 5, memory)
+        await at.api.installed[RedisServices].operations.run(
+            [(KEY, [ReadKey(InRange(None, count=10))])], 5, memory
+        )
         assert 10 * len(value) < memory.size_bytes < 11 * len(value)
         memory.release()

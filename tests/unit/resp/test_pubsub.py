@@ -7,6 +7,7 @@ import pytest
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.errors import BadRequest
+from dynamo.features.redis.api.services import RedisServices
 from dynamo.features.redis.node.pubsub import broker, table
 from dynamo.features.redis.rules import channels
 from dynamo.features.redis.server import mailbox, output
@@ -167,7 +168,7 @@ async def test_subscriptions_are_limited_and_end_on_disconnect(monkeypatch, comm
             await first.ask(command, "a*")
             assert (await at.client.ask(command, "b*", "c*")).code == "UNSUPPORTED"
             assert await at.client.ask("PUBLISH", "b*", "m") == 0
-        await until(lambda: not at.api.pubsub.topics())
+        await until(lambda: not at.api.installed[RedisServices].pubsub.topics())
         assert (await at.client.ask(command, "b*", "c*"))[2] == 1
 
 
@@ -199,7 +200,7 @@ async def test_lagging_subscriber_gets_whole_messages_before_replies():
         await at.client.pipeline(*(("PUBLISH", "c", one) for one in messages))
         assert at.server.totals.mailboxes.size_bytes
         slow.send(("UNSUBSCRIBE",), ("GET", "k"))
-        await until(lambda: not at.api.pubsub.topics())
+        await until(lambda: not at.api.installed[RedisServices].pubsub.topics())
         slow.writer.transport.resume_reading()
         assert [(await slow.read())[2] for _ in messages] == messages
         assert [await slow.read(), await slow.read()] == [[b"unsubscribe", b"c", 0], None]

@@ -10,6 +10,7 @@ from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant
 from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.api.services import RedisServices
 from dynamo.features.redis.node.blocking_pops import waiters
 from dynamo.features.redis.server.commands.command import TIMEOUT_S
 from tests.support.redis_client import CLOSED, RespClient, front_end
@@ -25,7 +26,7 @@ DATA = ("HSET", "data", "f", 1)
 
 
 async def blocked(at, count):
-    await until(lambda: at.api.pops.blocked_clients == count, within_s=10)
+    await until(lambda: at.api.installed[RedisServices].pops.blocked_clients == count, within_s=10)
 
 
 @pytest.mark.parametrize("behind", [0, 2**19], ids=["alone", "before a long pipeline"])

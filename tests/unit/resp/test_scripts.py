@@ -8,6 +8,7 @@ from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.features.redis.api import scripts
+from dynamo.features.redis.api.services import RedisServices
 from tests.support.redis_client import front_end
 
 COUNT = "return redis.call('incrby', KEYS[1], ARGV[1])"
@@ -20,7 +21,9 @@ def sha(source):
 
 def restart(at):
     """The node forgets its cache, and is as any other node."""
-    at.api.scripts = scripts.ScriptStore(at.node, at.api.databases)
+    at.api.installed[RedisServices].scripts = scripts.ScriptStore(
+        at.node, at.api.installed[RedisServices].databases
+    )
 
 
 async def test_loaded_script_persists_in_cluster_until_flushed():

@@ -201,7 +201,7 @@ async def test_starting_node_closes_sentinel_connection():
 async def test_sentinel_explains_why_no_node_serves_databases(monkeypatch):
     async with sentinel() as at:
         unusable = Mock(side_effect=BadRequest("activate the bucket type"))
-        monkeypatch.setattr(at.api.databases, "require_usable", unusable)
+        monkeypatch.setattr(at.api.readiness, "require_redis_databases", unusable)
         assert "activate the bucket type" in await at.client.ask(*ADDRESS)
 
 

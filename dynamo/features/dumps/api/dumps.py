@@ -17,6 +17,8 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, NotReady, Overloaded, UnknownBucketType
+from dynamo.features.dumps.node.dump_reader import DumpReader
+from dynamo.features.dumps.node.dump_restorer import DumpRestorer
 from dynamo.features.dumps.rules.bucket_entries import bucket_entries_of, without_dormant_properties
 from dynamo.features.dumps.rules.buckets import plan_restore
 from dynamo.features.dumps.rules.contents import (
@@ -51,6 +53,8 @@ class DumpService:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._reader = node.installed[DumpReader]
+        self._restorer = node.installed[DumpRestorer]
         self._view = node.view
         self._n_val = cast("int", with_type_defaults(node.cluster.type_defaults)["n_val"])
         self._running_count = 0
@@ -100,7 +104,7 @@ class DumpService:
             buckets=entries,
         )
         with self._limit_concurrency():
-            return DumpStart(header, await self._node.dump_reader.wait_for_hints())
+            return DumpStart(header, await self._reader.wait_for_hints())
 
     async def read_page(self, request: DumpPageRequest) -> DumpPage:
         """The next page of a dump; for errors see `DumpReader.read_page`."""
@@ -108,7 +112,7 @@ class DumpService:
         if request.origin != self._origin:
             raise BadRequest("the dump was started on a different cluster")
         with self._limit_concurrency():
-            return await self._node.dump_reader.read_page(request)
+            return await self._reader.read_page(request)
 
     async def prepare_restore(
         self, preparation: RestorePreparation, *, dry_run: bool = False
@@ -143,7 +147,7 @@ class DumpService:
             names = existing.union(preparation.buckets, (entry.name for entry in header.buckets))
             inheritors = {name for name in names if Bucket(name.bucket_type, b"") in existing}
             with self._limit_concurrency():
-                empty = await node.dump_reader.find_empty(existing | inheritors)
+                empty = await self._reader.find_empty(existing | inheritors)
             # Properties may have changed meanwhile, so protect everything that was not checked.
             missing, notes, conflicts, per_bucket = plan(occupied=names - empty)
         if conflicts:
@@ -184,7 +188,7 @@ class DumpService:
             LevelTooLow: some nodes may not know how to roll back.
             RequestError: as for `DumpRestorer.restore_page`.
         """
-        restorer = self._node.dump_restorer
+        restorer = self._restorer
         with self._limit_concurrency():
             response = await self._begin_or_continue(request)
             verdicts = await self._process_page(replace(request, before_ms=response.before_ms))
@@ -216,7 +220,7 @@ class DumpService:
         may_undo = request.roll_back or request.replace or self._restores_missing_keys(request)
         if request.completes or not may_undo or self._view.level < ROLL_BACK_LEVEL:
             return response
-        now_ms = self._node.dump_restorer.confirmed_now_ms()
+        now_ms = self._restorer.confirmed_now_ms()
         hold = TombstoneHold.read(self._view.facts.get).extended(now_ms)
         if request.held_since_ms is not None and not hold.continues(request.held_since_ms):
             raise self._forgotten_deletes_error(request, request.before_ms or request.held_since_ms)
@@ -245,9 +249,9 @@ class DumpService:
         elif before_ms is None:
             before_ms = now_ms
             if not request.dry_run:
-                await self._node.dump_restorer.publish(record.beginning_fact(now_ms))
+                await self._restorer.publish(record.beginning_fact(now_ms))
         # A write that is to be undone may still be in a hint.
-        behind = await self._node.dump_reader.wait_for_hints() if request.roll_back else []
+        behind = await self._reader.wait_for_hints() if request.roll_back else []
         return RestoredKeys([], before_ms, behind, began_ms is not None, generations, held_since_ms)
 
     async def _hold_tombstones(
@@ -257,7 +261,7 @@ class DumpService:
         if request.dry_run or not self._restores_missing_keys(request):
             return None
         if hold != TombstoneHold.read(self._view.facts.get):
-            await self._node.dump_restorer.publish(hold.to_fact())
+            await self._restorer.publish(hold.to_fact())
         return hold.since_ms
 
     def _flush_error(self, request: RestoreKeysRequest, name: str, began_ms: int) -> BadRequest:
@@ -311,16 +315,16 @@ class DumpService:
         generations = self._view.generations
         if self._view.regions.region_config.prefixes:
             for key in states:
-                self._node.regions.channels.request_comparison_for_key(key)
+                self._node.compare_with_regions(key)
         if request.pieces:
-            await self._node.dump_reader.chunks.restore_chunks(
+            await self._reader.chunks.restore_chunks(
                 [
                     replace(piece, key=generations.add_generation_tag(piece.key))
                     for piece in request.pieces
                 ]
             )
-        verdicts = await self._node.dump_restorer.restore_page(states, request, self._origin)
-        self._node.dump_restorer.require_current_generation(states)
+        verdicts = await self._restorer.restore_page(states, request, self._origin)
+        self._restorer.require_current_generation(states)
         return verdicts
 
     async def _predict(
@@ -331,9 +335,7 @@ class DumpService:
         readable = {
             key: state for key, state in states.items() if properties_of(decode_key(key)[:2])
         }
-        predicted = iter(
-            await self._node.dump_restorer.restore_page(readable, request, self._origin)
-        )
+        predicted = iter(await self._restorer.restore_page(readable, request, self._origin))
         is_own = request.origin == self._origin
         rules = RestoreRules(
             Conflicts.SIBLINGS,

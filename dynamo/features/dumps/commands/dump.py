@@ -20,6 +20,7 @@ from dynamo.commands.bucket_names import (
     allow_empty_option,
 )
 from dynamo.commands.key_options import help_examples
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.features.dumps.commands.dump_checks import (
@@ -29,7 +30,6 @@ from dynamo.features.dumps.commands.dump_checks import (
 )
 from dynamo.features.dumps.commands.dump_requests import (
     DumpClient,
-    ProgressLine,
     key_selection_of,
     retry_request,
     with_dump_options,

@@ -3,12 +3,12 @@
 from collections.abc import Mapping
 
 from dynamo.commands.printing import as_one_line
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.buckets.property_audit import describe_bucket
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import decode_key, type_prefix
 from dynamo.errors import BadRequest, CodecError
-from dynamo.features.dumps.commands.dump_requests import ProgressLine
 from dynamo.features.dumps.rules.bucket_entries import consistent_types_of
 from dynamo.features.dumps.rules.contents import DumpGaps, DumpHeader, DumpPage
 

@@ -12,15 +12,12 @@ import click
 from dynamo.client.paths import name_bytes
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import escape_unprintable
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.ids import Bucket
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import CodecError, DynamoError
 from dynamo.features.dumps.commands.dump_checks import print_gaps, print_omitted_keys
-from dynamo.features.dumps.commands.dump_requests import (
-    ProgressLine,
-    key_selection_of,
-    with_dump_options,
-)
+from dynamo.features.dumps.commands.dump_requests import key_selection_of, with_dump_options
 from dynamo.features.dumps.commands.restore_pages import KeyFilter, RestoreRun
 from dynamo.features.dumps.commands.restore_properties import buckets_of
 from dynamo.features.dumps.commands.restore_report import RestoreReport

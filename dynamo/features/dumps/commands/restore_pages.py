@@ -11,10 +11,11 @@ from msgspec.structs import replace
 
 from dynamo.client.errors import Refused, Unavailable
 from dynamo.commands.printing import as_one_line
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.dumps.tombstone_hold import RENEWAL_MS
 from dynamo.core.ids import Bucket, bucket_and_type_prefixes
 from dynamo.errors import CodecError, DynamoError
-from dynamo.features.dumps.commands.dump_requests import DumpClient, ProgressLine, retry_request
+from dynamo.features.dumps.commands.dump_requests import DumpClient, retry_request
 from dynamo.features.dumps.commands.restore_properties import PropertyRestorer
 from dynamo.features.dumps.commands.restore_report import RestoreReport
 from dynamo.features.dumps.rules.contents import (

@@ -10,8 +10,9 @@ import click
 from msgspec.structs import replace
 
 from dynamo.commands.printing import escape_unprintable
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.ids import Bucket, bucket_and_type_prefixes, check_encoded_key, decode_bucket
-from dynamo.features.dumps.commands.dump_requests import DumpClient, ProgressLine
+from dynamo.features.dumps.commands.dump_requests import DumpClient
 from dynamo.features.dumps.rules.contents import BUCKETS_MAX, RestoreNotes, RestorePreparation
 from dynamo.terminal.options import suggested_command_line
 

@@ -7,10 +7,10 @@ from typing import Final
 import click
 
 from dynamo.commands.printing import as_one_line
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.dumps.verdicts import OUTCOMES, Verdict
 from dynamo.core.ids import decode_key
 from dynamo.core.reports.wording import pluralize
-from dynamo.features.dumps.commands.dump_requests import ProgressLine
 from dynamo.terminal.options import current_command_with_option
 
 _SKIPPED: Final[dict[Verdict, str]] = {

@@ -5,6 +5,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from dynamo.api.api import Api
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import (
     ENCODED_BYTES_MAX,
     DumpPageRequest,
@@ -19,6 +20,7 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import VARY, HttpReply
 from dynamo.http.request import HttpRequest
+from dynamo.http.resources.resources import PROPERTIES_BYTES_MAX
 
 _T = TypeVar("_T")
 
@@ -30,16 +32,18 @@ _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}"
 
 
 class DumpHandlers:
-    """Handlers for the requests of `features/dumps/api/dumps.py`."""
+    """Handlers for the requests of `../api/dumps.py`."""
 
-    def __init__(self, api: Api, small_bodies: BodyReader) -> None:
+    def __init__(self, api: Api) -> None:
+        dumps = api.installed[DumpService]
+        small_bodies = BodyReader(api.memory, PROPERTIES_BYTES_MAX)
         large_bodies = BodyReader(api.memory, _BODY_BYTES_MAX)
-        self.begin = partial(_answer, small_bodies, KeySelection, api.dumps.begin_dump)
-        self.page = partial(_answer, small_bodies, DumpPageRequest, api.dumps.read_page)
-        self.prepare = partial(_answer, large_bodies, RestorePreparation, api.dumps.prepare_restore)
-        self.restore = partial(_answer, large_bodies, RestorePageRequest, api.dumps.restore_page)
-        self.keys = partial(_answer, large_bodies, RestoreKeysRequest, api.dumps.restore_keys)
-        preview = partial(api.dumps.prepare_restore, dry_run=True)
+        self.begin = partial(_answer, small_bodies, KeySelection, dumps.begin_dump)
+        self.page = partial(_answer, small_bodies, DumpPageRequest, dumps.read_page)
+        self.prepare = partial(_answer, large_bodies, RestorePreparation, dumps.prepare_restore)
+        self.restore = partial(_answer, large_bodies, RestorePageRequest, dumps.restore_page)
+        self.keys = partial(_answer, large_bodies, RestoreKeysRequest, dumps.restore_keys)
+        preview = partial(dumps.prepare_restore, dry_run=True)
         self.preview = partial(_answer, large_bodies, RestorePreparation, preview)
 
 

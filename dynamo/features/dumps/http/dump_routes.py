@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
+from dynamo.features.dumps.http.dump_handlers import DumpHandlers
 from dynamo.http.openapi.answers import (
     BINARY_BODY,
     WITH_BODY,
@@ -34,7 +35,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         "/admin/dump",
-        lambda on: on.dumps.begin,
+        lambda on: on.of_feature(DumpHandlers).begin,
         "beginDump",
         "Start a dump. The request waits until pending hints have been delivered.",
         _answers("The dump header, and a list of the nodes that are behind."),
@@ -45,7 +46,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         "/admin/dump/pages",
-        lambda on: on.dumps.page,
+        lambda on: on.of_feature(DumpHandlers).page,
         "readDumpPage",
         "Read the next page of a dump. The request fails if the page could be missing"
         " an acknowledged write.",
@@ -57,7 +58,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         "/admin/restore",
-        lambda on: on.dumps.prepare,
+        lambda on: on.of_feature(DumpHandlers).prepare,
         "prepareRestore",
         "Create the bucket types and properties recorded in a dump.",
         {
@@ -73,7 +74,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         "/admin/restore/preview",
-        lambda on: on.dumps.preview,
+        lambda on: on.of_feature(DumpHandlers).preview,
         "previewRestore",
         "Preview the bucket types and properties that a restore would set.",
         {
@@ -87,7 +88,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         "/admin/restore/keys",
-        lambda on: on.dumps.keys,
+        lambda on: on.of_feature(DumpHandlers).keys,
         "restoreKeys",
         "Restore or roll back a page of a dump. In a dry run, the request changes nothing.",
         {
@@ -104,7 +105,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         "/admin/restore/pages",
-        lambda on: on.dumps.restore,
+        lambda on: on.of_feature(DumpHandlers).restore,
         "restorePage",
         "Merge a page of a dump into the cluster.",
         {

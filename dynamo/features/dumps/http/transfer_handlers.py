@@ -8,6 +8,7 @@ from dynamo.api.api import Api
 from dynamo.api.keys import Work
 from dynamo.api.objects import RequestScope
 from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.bulk import bulk
 from dynamo.core.bulk.transfers import (
     PAGE_BYTES_MAX,
@@ -34,7 +35,6 @@ from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, ConditionFailed, DynamoError, NotPresent
 from dynamo.features.dumps.http.dump_handlers import MEDIA_TYPE
 from dynamo.features.dumps.rules.contents import decode, encode
-from dynamo.features.redis.api.databases import DATABASES
 from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import ObjectParameters, parse_parameters
@@ -51,9 +51,9 @@ _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}"
 class ImportExportHandlers:
     """Handlers for the paths `limits`, `redis` and `redis/{key}` of a bucket."""
 
-    def __init__(self, api: Api, bodies: BodyReader) -> None:
+    def __init__(self, api: Api) -> None:
         self._api = api
-        self._bodies = bodies
+        self._bodies = BodyReader(api.memory, api.config.object_bytes_max + PAGE_BYTES_MAX)
 
     async def read_bucket_limits(
         self, request: HttpRequest, target: PathNames, query: str
@@ -187,7 +187,7 @@ class ImportExportHandlers:
 
     def _is_database(self, target: PathNames) -> bool:
         try:
-            self._api.databases.require_usable()
+            self._api.readiness.require_redis_databases()
         except BadRequest:
             return False
         return Bucket(target.bucket_type, target.bucket) in DATABASES

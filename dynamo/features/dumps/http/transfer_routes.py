@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
+from dynamo.features.dumps.http.transfer_handlers import ImportExportHandlers
 from dynamo.http.openapi.answers import (
     ALWAYS,
     BINARY_BODY,
@@ -72,7 +73,7 @@ def routes() -> Iterator[HttpRoute]:
         yield HttpRoute(
             "GET",
             f"{bucket}/limits",
-            lambda on: on.transfers.read_bucket_limits,
+            lambda on: on.of_feature(ImportExportHandlers).read_bucket_limits,
             f"readLimits{style}",
             "Get a bucket's limits. `dynamo import` validates its input against them.",
             {
@@ -90,7 +91,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"{_BUCKET}/redis/{{key}}",
-        lambda on: on.transfers.read_redis_key,
+        lambda on: on.of_feature(ImportExportHandlers).read_redis_key,
         "readRedisKey",
         "Read a Redis key for export.",
         {
@@ -109,7 +110,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         f"{_BUCKET}/redis",
-        lambda on: on.transfers.store_redis_keys,
+        lambda on: on.of_feature(ImportExportHandlers).store_redis_keys,
         "storeRedisKeys",
         "Import Redis keys.",
         {
@@ -126,7 +127,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         f"{_BUCKET}/redis/{{key}}",
-        lambda on: on.transfers.edit_redis_key,
+        lambda on: on.of_feature(ImportExportHandlers).edit_redis_key,
         "editRedisKey",
         "Edit a Redis key without changing its expiry. The console uses this endpoint.",
         {

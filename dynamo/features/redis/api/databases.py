@@ -8,15 +8,15 @@ from typing import Final
 
 from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.api.memory.answers import AnswerMemoryReservation
+from dynamo.api.readiness import require_redis_databases
 from dynamo.core.buckets import property_settings
 from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import READ_KEY, Outcome
 from dynamo.core.datatypes.updates import watch_version
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.reports.keyspace import KeyCount
-from dynamo.errors import BadRequest, DynamoError, NotReady
+from dynamo.errors import DynamoError
 from dynamo.features.redis.api.operations import OperationRunner, Step, combined_error_of
 from dynamo.features.redis.api.renames import RenameCommand
 from dynamo.node.node import Node
@@ -53,25 +53,6 @@ class DatabaseService:
             node.reports.redis_key_counts, keyspace.FRESH_S, node.reports.cluster_state_cache_key
         )
         self.counts: dict[Bucket, KeyCount | None] = {}
-
-    def require_usable(self) -> None:
-        """Check that the databases can be used. Call this before any other method.
-
-        Raises:
-            NotReady: the node has not joined yet.
-            BadRequest: the cluster has its own bucket type `redis`, which is inactive or has sloppy
-                quorums.
-        """
-        node = self._node
-        if not node.is_serving:
-            raise NotReady("this node is starting or stopping")
-        if not node.properties.is_built_in_type(REDIS_TYPE):
-            own = node.properties.properties_of((REDIS_TYPE, b""))
-            if own is None or own.sloppy_quorum:
-                raise BadRequest(
-                    "this cluster has a user-defined bucket type named redis; to serve its buckets"
-                    " 0 to 15 to Redis clients, activate it and set sloppy_quorum to false"
-                )
 
     def has_independent_keys(self, database: Bucket) -> bool:
         """Whether the database waives the order and atomicity of writes to different keys."""
@@ -163,7 +144,7 @@ class DatabaseService:
         """
         counts = {}
         with suppress(DynamoError):
-            self.require_usable()
+            require_redis_databases(self._node)
             counts = await self._counts.get()
         self.counts = counts
 
@@ -183,7 +164,7 @@ class DatabaseService:
 
     def _usable_properties(self, database: Bucket) -> Properties:
         properties = self._node.properties.properties_of(database)
-        assert properties is not None, "require_usable has checked it"
+        assert properties is not None, "require_redis_databases has checked it"
         self._node.view.regions.check_bucket_is_served(encode_bucket(database))
         return properties
 

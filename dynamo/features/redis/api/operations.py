@@ -39,12 +39,12 @@ from dynamo.core.datatypes.operations import (
     Script,
     Update,
     is_list_push,
+    require_scripts_within_size,
 )
 from dynamo.core.ids import Key
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutcomeUnknown, RequestError
 from dynamo.features.redis.api.read_order import ReadRounds
-from dynamo.features.redis.rules.scripts import require_scripts_within_size
 from dynamo.node.extensions.transactions import driver
 from dynamo.node.extensions.transactions.attempt import Operations as Operations
 from dynamo.node.extensions.transactions.attempt import Outcomes as Outcomes

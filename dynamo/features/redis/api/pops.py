@@ -14,6 +14,7 @@ from dynamo.core.ids import Key
 from dynamo.errors import AccessRefused, BadRequest, DynamoError, NotReady
 from dynamo.features.redis.api.databases import DatabaseService
 from dynamo.features.redis.node.blocking_pops.waiters import BlockedPop as BlockedPop
+from dynamo.features.redis.node.blocking_pops.waiters import BlockedPopRegistry
 from dynamo.features.redis.rules.pops import PopRequest
 from dynamo.node.node import Node
 from dynamo.node.tasks import wait_for_event
@@ -61,7 +62,7 @@ class PopRunner:
     @property
     def blocked_clients(self) -> int:
         """How many clients of this node are blocked in a pop."""
-        return len(self._node.waiters)
+        return len(self._node.installed[BlockedPopRegistry])
 
     async def pop(self, request: PopRequest, client: PopClient) -> PopResult | None:
         """Pop, or return None when the time is up. An attempt that has begun is always finished.
@@ -75,7 +76,9 @@ class PopRunner:
         waiter = client.waiter
         if popped := await self._with_retries(self._pop_first_available, request, client, until_s):
             return popped
-        with self._node.waiters.register_waiter(waiter, request.keys, request.kind):
+        with self._node.installed[BlockedPopRegistry].register_waiter(
+            waiter, request.keys, request.kind
+        ):
             while popped is None and (left_s := until_s - self._clock_s()) > 0:
                 await wait_for_event(waiter.event, min(left_s, _SLEEP_S_MAX))
                 waiter.event.clear()

@@ -10,7 +10,7 @@ from dynamo.core.support.work_units import WorkCounter
 from dynamo.core.users.channels import ChannelGrants
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import NotReady
-from dynamo.features.redis.node.pubsub.broker import Delivery, Subscriber
+from dynamo.features.redis.node.pubsub.broker import Broker, Delivery, Subscriber
 from dynamo.features.redis.rules.channels import Topic, answer_pubsub_command
 from dynamo.features.redis.rules.command import Words
 from dynamo.features.redis.rules.patterns import GlobPattern
@@ -37,13 +37,13 @@ class PubSub:
 
     def __init__(self, node: Node, logins: LoginChecker) -> None:
         self._node = node
-        self._broker = node.broker
-        self._matching_work = node.broker.table.work
+        self._broker = node.installed[Broker]
+        self._matching_work = node.installed[Broker].table.work
         self._logins = logins
         # For each connection: its topics, and the credentials with which it subscribed to each.
         self._subscriptions: dict[SubscriberCallbacks, dict[Topic, LoginCredentials | None]] = {}
-        self.require_capacity = node.broker.require_send_capacity
-        self.confirmed = node.broker.feed.wait_until_confirmed
+        self.require_capacity = node.installed[Broker].require_send_capacity
+        self.confirmed = node.installed[Broker].feed.wait_until_confirmed
         node.view.on_change.append(self._on_fact)
 
     def require_usable(self) -> None:

@@ -21,6 +21,8 @@ from dynamo.core.ids import Actor, Dot, Key
 from dynamo.core.support.work_units import WorkCounter
 from dynamo.errors import BadRequest
 from dynamo.features.redis.api.databases import DatabaseService
+from dynamo.features.redis.node.pubsub.broker import Broker
+from dynamo.features.redis.node.script_runner import ScriptRunner
 from dynamo.features.redis.rules.scripts import SOURCE_BYTES_MAX, script_sha1
 from dynamo.node.node import Node
 
@@ -73,7 +75,7 @@ class ScriptStore:
         """Store a script in the cluster. Raises a `Failure` if it does not compile."""
         sha = _checked_sha(source)
         deadline_s = self._clock_s() + timeout_s
-        self._node.script_runner.compile(source)
+        self._node.installed[ScriptRunner].compile(source)
         fields = await self._read(key := script_storage_key(sha), deadline_s)
         size_bytes = len(source) + _ENTRY_BYTES
         dropped = [sha]
@@ -103,12 +105,12 @@ class ScriptStore:
         own = WorkCounter()
         now_ms = self._node.cluster_ms()
         dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
-        result = node.script_runner.run(
+        result = node.installed[ScriptRunner].run(
             script, Draft(None, [], dot, UpdateContext(now_ms, now_ms, 0, 3)), own
         )
         work.steps += own.steps
         if result.messages:
-            node.broker.require_send_capacity()
+            node.installed[Broker].require_send_capacity()
         return result
 
     async def _read(self, key: Key, deadline_s: float) -> dict[bytes, content.ContentNode]:

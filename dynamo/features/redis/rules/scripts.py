@@ -22,7 +22,7 @@ key in which it was set.
 
 import hashlib
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final, Protocol, TypeAlias
 
 from dynamo.core.datatypes.draft import Draft
@@ -46,7 +46,6 @@ from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
 from dynamo.core.ids import Key
 from dynamo.core.support.work_units import WorkCounter
 from dynamo.core.users.permissions import Permission
-from dynamo.errors import BadRequest
 from dynamo.features.redis.rules.channels import ClusterSubscriptions, ScriptChannels
 from dynamo.features.redis.rules.command import CommandCaller, CommandSpec, Words
 from dynamo.features.redis.rules.replies import (
@@ -70,7 +69,6 @@ TOO_LONG: Final = (
     " including its commands, so do less work per script or MULTI"
 )
 
-_SOURCES_BYTES_MAX: Final = 2**20
 _CONTESTED: Final = (
     "TRYAGAIN the script had no effect: two nodes wrote its key concurrently, and the conflict has"
     " not been resolved yet"
@@ -99,20 +97,6 @@ class Interpreter(Protocol):
 def script_sha1(source: bytes) -> bytes:
     """The SHA-1 by which EVALSHA names a script."""
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
-
-
-def require_scripts_within_size(operations: Iterable[Operation]) -> None:
-    """Raise `BadRequest` if the sources of an update's scripts are too large together.
-
-    A script that was called by EVALSHA counts with its full source.
-    """
-    if (
-        sum(len(operation.source) for operation in operations if type(operation) is Script)
-        > _SOURCES_BYTES_MAX
-    ):
-        raise BadRequest(
-            f"the scripts for one key in a MULTI must total at most {_SOURCES_BYTES_MAX} bytes"
-        )
 
 
 def run_script(

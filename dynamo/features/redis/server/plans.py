@@ -75,14 +75,15 @@ def _needs_transaction(client: RedisClient, plan: CommandPlan) -> bool:
     keys = {key for key, _ in plan.steps}
     if len(keys) == 1:
         return False
-    api = client.api
     databases = {Bucket(*database) for database in {key[:2] for key in keys}}
     is_conditional = plan.atomicity in _DECLINED
-    if not is_conditional and all(map(api.databases.has_independent_keys, databases)):
+    if not is_conditional and all(map(client.redis.databases.has_independent_keys, databases)):
         return False
-    if all(map(api.operations.has_transactions, databases)):
+    if all(map(client.redis.operations.has_transactions, databases)):
         is_plain_read = plan.atomicity is Atomicity.PREFERRED and not may_write(plan)
-        return not is_plain_read or all(map(api.databases.has_linearizable_reads, databases))
+        return not is_plain_read or all(
+            map(client.redis.databases.has_linearizable_reads, databases)
+        )
     return _must_be_atomic(plan)
 
 
@@ -95,7 +96,7 @@ def _must_be_atomic(plan: CommandPlan) -> bool:
 async def _run_transaction(
     client: RedisClient, plan: CommandPlan, input_bytes: int | None, in_order: bool
 ) -> Iterable[Reply]:
-    operations = client.api.operations
+    operations = client.redis.operations
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:
         by_key.setdefault(key, []).append(operation)
@@ -149,7 +150,7 @@ async def _run_by_key(
         commands = command_ends if has_multi_key_command else None
     done = []
     if key_requests:
-        done = await client.api.operations.run(
+        done = await client.redis.operations.run(
             key_requests,
             TIMEOUT_S,
             client.memory,

@@ -108,7 +108,7 @@ class RedisSession:
         self._set_run: list[_PlannedCommand] = []  # the batch, if it runs as one transaction
         self._run_threshold = set_runs.RunThreshold()
         self._footprint: BatchFootprint | None = None  # None if the batch's keys are independent
-        self._operations = client.api.operations
+        self._operations = client.redis.operations
         self._batch: list[CommandPlan] = []
         self._batch_bytes = 0
         self._exec_reply_count = 0  # set if the batch is an EXEC whose client reads each reply
@@ -351,7 +351,7 @@ class RedisSession:
         self.source.credentials = client.credentials
         work_counter = client.work_counter
         steps_max = work_counter.steps + _BATCH_STEPS_MAX
-        is_independent = client.api.databases.has_independent_keys(client.database)
+        is_independent = client.redis.databases.has_independent_keys(client.database)
         self._footprint = None if is_independent else BatchFootprint()
         if self._deferred and self._join_deferred_commands():
             return
@@ -538,7 +538,7 @@ class RedisSession:
             if self._transaction.reads_each_reply and not (self._batch or self.has_more_input()):
                 self._exec_reply_count = len(self._transaction.queued)
         if needs and not self.awaits_login:
-            client.api.databases.require_usable()
+            client.api.readiness.require_redis_databases()
         check = None
         if self._checks_anonymous or self._client.credentials:
             scope: Scope = client.database

@@ -52,11 +52,10 @@ def is_possible(client: RedisClient) -> bool:
 
     Only linearizable reads wait for a lock. Others could see a later SET before an earlier one.
     """
-    api = client.api
     return (
-        api.operations.has_transactions(client.database)
-        and api.databases.has_linearizable_reads(client.database)
-        and not api.databases.has_independent_keys(client.database)
+        client.redis.operations.has_transactions(client.database)
+        and client.redis.databases.has_linearizable_reads(client.database)
+        and not client.redis.databases.has_independent_keys(client.database)
     )
 
 
@@ -104,7 +103,7 @@ async def write(
     if has_input_ended(source):
         return None
     try:
-        outcomes = await client.api.operations.run_atomic(
+        outcomes = await client.redis.operations.run_atomic(
             operations,
             TIMEOUT_S,
             client.memory,

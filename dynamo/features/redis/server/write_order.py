@@ -5,8 +5,8 @@ enough to end a batch before a command that would run beside a write of another 
 
     GET a, GET b | SET c 1, INCR c, GET c | SET d 1 | GET a, MGET b c
 
-Plain reads share a batch, because `../api/read_order.py` orders them. Read-only scripts and the reads
-of a watched key run as updates, so they end a batch as writes do.
+Plain reads share a batch, because `../api/read_order.py` orders them. Read-only scripts and the
+reads of a watched key run as updates, so they end a batch as writes do.
 
 As in Redis, each command succeeds or fails by itself. Many clients share one connection among
 unrelated callers, so a failure says nothing about the commands that follow it.

@@ -8,12 +8,14 @@ from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareReq
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card
 from dynamo.core.users.permissions import Permission
+from dynamo.features.regions.node.admin.region_commands import RegionCommands
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.admin import SHOWS_BUCKET, name_filter_for, report_reply
 from dynamo.http.resources.cluster import decode_json_body
+from dynamo.http.resources.resources import PROPERTIES_BYTES_MAX
 
 _T = TypeVar("_T")
 
@@ -21,10 +23,10 @@ _T = TypeVar("_T")
 class RegionHandlers:
     """Handlers that link regions and report their status."""
 
-    def __init__(self, api: Api, bodies: BodyReader) -> None:
-        self._regions = regions = api.regions
+    def __init__(self, api: Api) -> None:
+        self._regions = regions = api.installed[RegionCommands]
         self._logins = api.logins
-        self._bodies = bodies
+        self._bodies = BodyReader(api.memory, PROPERTIES_BYTES_MAX)
         self.card = self._post_handler(CardRequest, regions.make_region_card)
         self.add = self._post_handler(Card, regions.add_region)
         self.turn = self._post_handler(RegionStateChange, regions.set_region_state)

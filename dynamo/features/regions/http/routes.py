@@ -1,15 +1,17 @@
 """Routes for regions."""
 
 from collections.abc import Iterator
-from operator import attrgetter
+from functools import partial
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
+from dynamo.features.regions.http.handlers import RegionHandlers
 from dynamo.http.openapi.answers import (
     WITH_BODY,
     json_content,
     json_response,
 )
+from dynamo.http.resources.resources import Handler, ResourceHandlers
 from dynamo.http.routes.route import HttpRoute, report_responses
 
 _POSTS: Final = {
@@ -46,12 +48,17 @@ The key is the last segment of the route's path, which is also the name of its h
 """
 
 
+def _handler(name: str, on: ResourceHandlers) -> Handler:
+    handler: Handler = getattr(on.of_feature(RegionHandlers), name)
+    return handler
+
+
 def routes() -> Iterator[HttpRoute]:
     """The routes."""
     yield HttpRoute(
         "GET",
         "/admin/regions",
-        lambda on: on.regions.status,
+        lambda on: on.of_feature(RegionHandlers).status,
         "readRegions",
         "Get the replication lag and the replicated buckets of each region.",
         report_responses("Regions"),
@@ -62,7 +69,7 @@ def routes() -> Iterator[HttpRoute]:
         yield HttpRoute(
             "POST",
             f"/admin/regions/{end}",
-            attrgetter(f"regions.{end}"),
+            partial(_handler, end),
             name,
             description,
             {**WITH_BODY, "200": done},

@@ -5,14 +5,13 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final
 
 from msgspec.structs import replace
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.region_config import RegionConfig, RegionId, Share
+from dynamo.core.regions.region_config import REGION_CONFIG_BYTES_MAX, RegionConfig, RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.features.regions.messages.requests import RegionPut, RegionStored
 from dynamo.features.regions.node.link import RegionLink
@@ -26,8 +25,6 @@ from dynamo.node.tasks import wait_for_event
 from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.messages.base import R, Request
 from dynamo.storage.objects import ObjectStore
-
-REGION_CONFIG_BYTES_MAX: Final = 200_000
 
 
 @dataclass(slots=True)

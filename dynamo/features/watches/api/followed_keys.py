@@ -10,7 +10,6 @@ from typing import Final
 
 from dynamo.api.buckets import BucketService
 from dynamo.api.keys import Work
-from dynamo.api.objects import ObjectService
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import Bucket, Key, check_encoded_key
 from dynamo.core.objects.views import ObjectView
@@ -19,6 +18,7 @@ from dynamo.core.versioning.siblings import DottedVersionVector
 from dynamo.core.watch_limits import EVENT_BYTES_MAX
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.features.watches.api.read_queue import ReadQueue, Urgency
+from dynamo.features.watches.api.reads import WatchReads
 from dynamo.features.watches.api.watch import EventRenderer, Watch
 from dynamo.features.watches.rules.key_states import (
     KeyProgress,
@@ -118,7 +118,7 @@ class KeyFollower:
     def __init__(
         self,
         node: Node,
-        objects: ObjectService,
+        reads: WatchReads,
         buckets: BucketService,
         renderer: EventRenderer,
         on_gone: Callable[[bytes], None],
@@ -131,7 +131,7 @@ class KeyFollower:
         self.keys: dict[bytes, FollowedKey] = {}
         self.read_count = 0
         self._view = node.view
-        self._objects = objects
+        self._reader = reads
         self._properties = buckets.properties
         self._renderer = renderer
         self._on_gone = on_gone
@@ -329,13 +329,13 @@ class KeyFollower:
         """Read a key, if possible without the bodies that its event would omit."""
         if self._may_fetch_large_value(key, followed, n_val):
             return self._fetch_outline_first(followed.name, options, scope)
-        return self._objects.read_for_watch(followed.name, options, scope)
+        return self._reader.read(followed.name, options, scope)
 
     async def _fetch_outline_first(
         self, name: Key, options: RequestOptions, scope: RequestScope
     ) -> tuple[bytes, ObjectView]:
-        read = await self._objects.read_outline_for_watch(name, options, scope)
-        return read or await self._objects.read_for_watch(name, options, scope)
+        read = await self._reader.read_outline(name, options, scope)
+        return read or await self._reader.read(name, options, scope)
 
     def _may_fetch_large_value(self, key: bytes, followed: FollowedKey, n_val: int) -> bool:
         if followed.is_large is not None:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Final
 
+from dynamo.api.api import OpenStreams
 from dynamo.api.buckets import BucketService
 from dynamo.api.logins import LoginChecker, LoginCredentials
 from dynamo.api.objects import ObjectService
@@ -20,8 +21,10 @@ from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError, NotReady, Overloaded, PermissionDenied
 from dynamo.features.watches.api.moves import WatchMoves
+from dynamo.features.watches.api.reads import WatchReads
 from dynamo.features.watches.api.topics import WatchTopics
 from dynamo.features.watches.api.watch import EventRenderer, UnsentEvents, Watch
+from dynamo.features.watches.node.subscriber import ChangeSubscriber
 from dynamo.features.watches.rules.interests import Interest
 from dynamo.node.node import Node
 
@@ -41,12 +44,8 @@ def permissions_to_watch(*, is_range: bool) -> tuple[Permission, ...]:
     return (Permission.GET, Permission.LIST_KEYS) if is_range else (Permission.GET,)
 
 
-class WatchService:
-    """The watches of one node.
-
-    Attributes:
-        watches_max: the limit on their number. A front end lowers it if it has few connections.
-    """
+class WatchService(OpenStreams):
+    """The watches of one node."""
 
     def __init__(
         self,
@@ -57,16 +56,18 @@ class WatchService:
         renderer: EventRenderer,
         is_in_minority: Callable[[], bool],
     ) -> None:
-        self.watches_max = limits.WATCHES_MAX
+        self.streams_max = limits.WATCHES_MAX
         self._view = node.view
-        self._subscriber = node.change_subscriber
+        self._subscriber = node.installed[ChangeSubscriber]
         self._buckets = buckets
         self._logins = logins
         self._renderer = renderer
         self._is_in_minority = is_in_minority
         self._moves = WatchMoves()
         self._loop = asyncio.get_running_loop()
-        self._topics = WatchTopics(node, objects, buckets, renderer, self._end)
+        self._topics = WatchTopics(
+            node, WatchReads(node, objects, buckets), buckets, renderer, self._end
+        )
         self._unsent = UnsentEvents()
         self._slots_by_watch: dict[Watch, int] = {}
         self._watches_by_slot: list[dict[Watch, None]] = [{} for _ in range(_SLOTS)]
@@ -83,13 +84,13 @@ class WatchService:
         self._subscriber.on_change.append(self._topics.on_change)
         self._subscriber.on_gap.append(self._topics.check_interests)
         self._subscriber.on_confirmed.append(self._on_confirmed)
-        node.traffic.read_watch_count = lambda: self.watch_count
+        node.traffic.read_watch_count = lambda: self.stream_count
         node.view.on_change.append(self._on_fact)
         node.view.on_return.append(self._topics.check_unsettled)
         node.view.on_placement.append(self._topics.check_unsettled)
 
     @property
-    def watch_count(self) -> int:
+    def stream_count(self) -> int:
         """The number of open watches."""
         return len(self._slots_by_watch)
 
@@ -97,7 +98,7 @@ class WatchService:
         """The gauges and counters of watches."""
         follower = self._topics.follower
         return [
-            Gauge("watches", "open watches", lambda: self.watch_count),
+            Gauge("watches", "open watches", lambda: self.stream_count),
             Gauge("watched_keys", "distinct keys that watches follow", lambda: len(follower.keys)),
             CounterMetric("watch_events", "lines sent to watches", lambda: self._event_count),
             CounterMetric("watch_reads", "reads of watched keys", lambda: follower.read_count),
@@ -119,9 +120,9 @@ class WatchService:
         self._buckets.properties(*bucket)
         if self._is_stopping:
             raise NotReady("this node is stopping")
-        if len(self._slots_by_watch) >= self.watches_max:
+        if len(self._slots_by_watch) >= self.streams_max:
             raise Overloaded(
-                f"this node has too many watches (limit: {self.watches_max}); use another node, or"
+                f"this node has too many watches (limit: {self.streams_max}); use another node, or"
                 " watch several keys with one request"
             )
         if error := self._topics.limit_error(len(interests)):

@@ -7,7 +7,6 @@ from contextlib import aclosing, contextmanager, suppress
 from typing import Final, cast
 
 from dynamo.api.buckets import BucketService
-from dynamo.api.objects import ObjectService
 from dynamo.core import watch_limits as limits
 from dynamo.core.encoding.codec import decode_clock
 from dynamo.core.ids import Bucket, encode_bucket, without_generation_tag
@@ -15,6 +14,7 @@ from dynamo.core.queries.query import Completeness
 from dynamo.errors import DynamoError, ObjectTooLarge, Overloaded
 from dynamo.features.watches.api.followed_keys import SLOW_RETRY_S, FollowedKey, KeyFollower
 from dynamo.features.watches.api.read_queue import Urgency
+from dynamo.features.watches.api.reads import WatchReads
 from dynamo.features.watches.api.watch import EventRenderer, Watch
 from dynamo.features.watches.rules.interests import Interest, InterestIndex
 from dynamo.features.watches.rules.key_states import backoff_s
@@ -103,13 +103,13 @@ class WatchTopics:
     def __init__(
         self,
         node: Node,
-        objects: ObjectService,
+        reads: WatchReads,
         buckets: BucketService,
         renderer: EventRenderer,
         end_watch: Callable[[Watch, DynamoError], None],
     ) -> None:
         """`end_watch` must call `detach`."""
-        self.follower = KeyFollower(node, objects, buckets, renderer, self._forget, self._on_read)
+        self.follower = KeyFollower(node, reads, buckets, renderer, self._forget, self._on_read)
         self.counted = 0
         self.deleted_bytes = 0
         self.shown_count = 0

@@ -9,8 +9,7 @@ from dynamo.api.api import Api
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, check_key, encode_bucket
 from dynamo.core.watch_limits import KEYS_MAX
 from dynamo.errors import BadRequest
-from dynamo.features.watches.api.service import permissions_to_watch
-from dynamo.features.watches.http.events import JsonEventRenderer
+from dynamo.features.watches.api.service import WatchService, permissions_to_watch
 from dynamo.features.watches.rules.interests import Interest, range_interest
 from dynamo.http.credentials import credentials_in
 from dynamo.http.parameters import parse_query, query_entries, wants_json
@@ -37,7 +36,7 @@ class WatchHandlers:
     def __init__(self, api: Api) -> None:
         self._logins = api.logins
         self._own_address = api.own_http_address()
-        self.service = api.watch_service(JsonEventRenderer(api))
+        self.service = api.installed[WatchService]
 
     async def watch(self, request: HttpRequest, target: PathNames, query: str) -> StreamedReply:
         """GET of a stream. A HEAD only checks the request."""

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.features.watches.http.handlers import EVENT_STREAM, JSON_LINES
+from dynamo.features.watches.http.handlers import EVENT_STREAM, JSON_LINES, WatchHandlers
 from dynamo.http.openapi.answers import ALWAYS, Answers, response_object, response_ref
 from dynamo.http.openapi.parameters import WATCHED_KEY
 from dynamo.http.openapi.parts import TEXT, schema_ref
@@ -28,7 +28,7 @@ def routes() -> Iterator[HttpRoute]:
         yield HttpRoute(
             "GET",
             f"{buckets}/{{bucket}}/watch",
-            lambda on: on.watches.watch,
+            lambda on: on.of_feature(WatchHandlers).watch,
             f"watch{style}Keys",
             "Stream the current and later states of keys. Name the keys with `key`, or select them"
             " with any of `prefix`, `start` and `end`, which also requires the permission to list"

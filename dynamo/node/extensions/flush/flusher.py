@@ -7,7 +7,7 @@ of keys.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from typing import Final, NoReturn
 
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.ids import Bucket, encode_bucket
@@ -31,14 +31,22 @@ GENERATIONS_SENT_AT_ONCE: Final = 64
 AskRegion = Callable[[RegionId, RegionGeneration, float], Awaitable[GenerationReply]]
 
 
-class Flusher(Part):
-    """Flushes buckets: removes all their keys by starting a new generation of each."""
+def _no_link(_region: RegionId, _request: RegionGeneration, _timeout_s: float) -> NoReturn:
+    raise NotReady("this node was built without the regions feature")
 
-    def __init__(self, view: ClusterView, quorum: FlushQuorum, ask_region: AskRegion) -> None:
+
+class Flusher(Part):
+    """Flushes buckets: removes all their keys by starting a new generation of each.
+
+    Attributes:
+        ask_region: sends a request to another region. The regions feature sets it.
+    """
+
+    def __init__(self, view: ClusterView, quorum: FlushQuorum) -> None:
         self._view = view
         self._generations = view.generations
         self._quorum = quorum
-        self._ask_region = ask_region
+        self.ask_region: AskRegion = _no_link
         self._confirmed_numbers: dict[tuple[bytes, RegionId, bytes], int] = {}
         self._flushed_count = 0
 
@@ -118,7 +126,7 @@ class Flusher(Part):
             if not region_config.may_replicate_keys(shared.origin, region, [bucket]):
                 raise NotReady("the region link is paused")
             request = RegionGeneration(shared.origin, bucket, number, list(among))
-            held = await self._ask_region(region, request, ROUND_S_MAX + 1)
+            held = await self.ask_region(region, request, ROUND_S_MAX + 1)
             if held.number > number:
                 self._view.merge_fact(_numbered(generation, held.number).to_fact())
         except DynamoError as error:

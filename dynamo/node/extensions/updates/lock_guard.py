@@ -12,13 +12,14 @@ from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes import locks
 from dynamo.core.datatypes.operations import Lock, Refusal, ReleaseLock, SwapSlot, TakeLock
 from dynamo.core.datatypes.update_context import UpdateContext
-from dynamo.core.datatypes.updates import RunScript, UpdateOutcome
+from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Key
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BallotTooLow
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.modes import UpdateMode
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.extensions.updates.script_hooks import ScriptHooks
 
 RETRY_S: Final = 0.1
 """A waiting update looks again after this time, in case another node has removed the lock."""
@@ -49,10 +50,10 @@ class LockGuard:
         on_blocked: callbacks for each time that a lock holds up an update.
     """
 
-    def __init__(self, ctx: NodeContext, run_script: RunScript) -> None:
+    def __init__(self, ctx: NodeContext, scripts: ScriptHooks) -> None:
         self.on_blocked: list[Callable[[Key, Lock], None]] = []
         self._loop = ctx.loop
-        self._run_script = run_script
+        self._scripts = scripts
         self._released: dict[tuple[bytes, float], asyncio.Event] = {}  # by key and delay
         self._waiter_counts = Counter[bytes]()
 
@@ -84,7 +85,7 @@ class LockGuard:
             return locks.refuse(state, update, Refusal.LOCKED)
         if request.key.bucket_type == REDIS_TYPE and locks.holds_plain_object(state):
             return locks.refuse(state, update, Refusal.WRONG_KIND)
-        return locks.take_lock(state, update, context, apply, self._run_script)
+        return locks.take_lock(state, update, context, apply, self._scripts.run)
 
     def require_unlocked(self, request: AnyUpdateRequest, state: Siblings) -> None:
         """Rule 7: raise `KeyLocked` if an update must wait. Call it if any sibling has a lock."""

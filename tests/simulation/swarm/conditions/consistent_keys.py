@@ -20,6 +20,7 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import DynamoError
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import KeySelection, RestorePageRequest
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.redis_clients import Error, answer_of
@@ -158,7 +159,9 @@ class ConsistentKey:
         replaces = self._rng.random() < 0.4
         one = self._begin("restore", "restore", node, value=int(value.body), replaces=replaces)
         given = RestorePageRequest(origin, page.keys, page.states, True, page.pieces, replaces)
-        answer = await answer_of(self._world, node, lambda api: api.dumps.restore_page(given))
+        answer = await answer_of(
+            self._world, node, lambda api: api.installed[DumpService].restore_page(given)
+        )
         if isinstance(answer, Error):
             definite = str(answer.outcome is Outcome.FAILED).lower()
             self._end(one, began_s, Reply(503, {"x-dynamo-definite": definite}, answer.encode()))

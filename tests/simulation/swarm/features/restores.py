@@ -15,6 +15,7 @@ from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import DumpOrigin, RestorePageRequest
 from dynamo.node.requests.scope import RequestScope
 from tests.simulation.swarm.features.clients import FeatureClients
@@ -47,7 +48,7 @@ class RestoreClients(FeatureClients):
             value = encode_value(Value(body=b"day %d" % day, modified_at_ms=day))
             state = encode_siblings(Siblings({b"far away": (day, (value,))}))
             page = RestorePageRequest(ELSEWHERE, [encode_key(key)], [state], undelete=True)
-            return await self.try_at(lambda api: api.dumps.restore_page(page))
+            return await self.try_at(lambda api: api.installed[DumpService].restore_page(page))
 
         # The tombstone covers both dumps, and no replica has ever held the value of day 2.
         await self.try_at(
@@ -68,7 +69,9 @@ class RestoreClients(FeatureClients):
         moment = UpdateContext(1, 1, 0, 3, is_ordered=True)
         dumped = state_after_update(EMPTY, b"far away", 0, Update((operation,)), moment, 2**20)
         page = RestorePageRequest(ELSEWHERE, [encode_key(key)], [encode_siblings(dumped.state)])
-        for outcome in await self.try_at(lambda api: api.dumps.restore_page(page)) or ():
+        for outcome in (
+            await self.try_at(lambda api: api.installed[DumpService].restore_page(page)) or ()
+        ):
             self.counts[f"emptied keys {outcome}"] += 1
             if outcome not in ("restored", "conflict"):
                 self.broken("skipped", name, f"a value that was never here counts as {outcome}")

@@ -10,6 +10,7 @@ from contextlib import suppress
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World, WorldOptions, with_slow_heartbeats
 from dynamo.errors import DynamoError
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import KeySelection, RestorePageRequest
 from dynamo.storage.tables import Table
 from tests.simulation.support.chunks import ALL
@@ -110,7 +111,7 @@ class KeyEvents:
                 given = RestorePageRequest(
                     dump[0].origin, page.keys, page.states, True, page.pieces
                 )
-                outcomes += await api.dumps.restore_page(given)
+                outcomes += await api.installed[DumpService].restore_page(given)
             return " ".join(outcomes)
 
         _, held = await redis(

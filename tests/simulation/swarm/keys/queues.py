@@ -13,6 +13,7 @@ import asyncio
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
 from dynamo.features.redis.api.pops import BlockedPop, PopClient
+from dynamo.features.redis.api.services import RedisServices
 from dynamo.features.redis.rules.pops import PopRequest, popped_items
 from tests.simulation.support.redis_clients import Error, answer_of
 from tests.simulation.swarm.cluster.script_clients import evaluate
@@ -93,7 +94,7 @@ class QueueClients:
         async def wait(api):
             client = PopClient(BlockedPop(), api.new_answer_memory(), 2.0, lambda: None)
             self._world.loop.call_later(stays_s, client.waiter.end)
-            popped = await api.pops.pop(request, client)
+            popped = await api.installed[RedisServices].pops.pop(request, client)
             return popped and [text.decode() for (text,) in popped_items(popped.outcome)]
 
         reply = await answer_of(self._world, one.node, wait)

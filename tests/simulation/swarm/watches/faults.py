@@ -9,6 +9,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
+from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import KeySelection, RestorePageRequest
 from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.restoring import take_dump
@@ -135,7 +136,9 @@ class Operator:
             bucket.was_restored = True
             for page in pages:
                 given = RestorePageRequest(header.origin, page.keys, page.states, True, page.pieces)
-                await self._world.ask(node, lambda api, given=given: api.dumps.restore_page(given))
+                await self._world.ask(
+                    node, lambda api, given=given: api.installed[DumpService].restore_page(given)
+                )
 
     async def _evict(self, node):
         disk = self._world.machines[node].disk

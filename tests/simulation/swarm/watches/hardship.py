@@ -6,9 +6,10 @@ from base64 import b85encode
 from unittest.mock import patch
 
 from chaos.simulation.links import BandwidthLimit
-from dynamo.api.objects import ObjectService
 from dynamo.core import watch_limits as limits
 from dynamo.core.ids import Key
+from dynamo.features.watches.api.reads import WatchReads
+from dynamo.features.watches.api.service import WatchService
 from tests.simulation.support.watching import WatchConnection, values_in
 from tests.simulation.swarm.watches.keys import JSON
 
@@ -38,7 +39,7 @@ class HardshipTrial:
         self._seen = seen
         self._rng = world.rng("hardship")
         self._node, self._entry, self._absent = self._rng.sample(world.names, 3)
-        self._service = world.machines[self._node].api._watches
+        self._service = world.machines[self._node].api.installed[WatchService]
         self._shown = {}
         self._written = []
         self._fetched = []
@@ -50,7 +51,7 @@ class HardshipTrial:
             patch.multiple(
                 limits, RANGE_KEYS_MAX=LIVE_KEYS_MAX, DELETED_BYTES_MAX=deleted_bytes_max
             ),
-            patch.object(ObjectService, "read_for_watch", self._recording_fetches()),
+            patch.object(WatchReads, "read", self._recording_fetches()),
         ):
             await self._put("unwatched", self._large_value())
             for name in "k-large0", "k-large1":
@@ -84,7 +85,7 @@ class HardshipTrial:
                 link.base_s = self._hardship.round_trip_s / 2 or link.base_s
 
     def _recording_fetches(self):
-        read_for_watch = ObjectService.read_for_watch
+        read_for_watch = WatchReads.read
 
         async def recording(objects, key, *arguments):
             generation, view = await read_for_watch(objects, key, *arguments)

@@ -3,6 +3,9 @@
 from functools import partial
 
 from chaos.simulation.process import process_of_context
+from dynamo.features.watches.api.service import WatchService
+from dynamo.features.watches.node.reporter import ChangeReporter
+from dynamo.features.watches.node.subscriber import ChangeSubscriber
 
 
 def leftovers(world):
@@ -10,7 +13,11 @@ def leftovers(world):
     found = []
     for name in world.names:
         machine = world.machines[name]
-        roots = machine.api._watches, machine.node.change_subscriber, machine.node.change_reporter
+        roots = (
+            machine.api.installed[WatchService],
+            machine.node.installed[ChangeSubscriber],
+            machine.node.installed[ChangeReporter],
+        )
         found += [f"{name}: {path}" for root in roots for path in _filled_tables(root, set())]
         stores = machine.node.stores
         if stores.objects.on_stored or stores.hints.on_stored:

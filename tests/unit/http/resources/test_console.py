@@ -6,8 +6,9 @@ from jsonschema_rs import validator_for
 
 from dynamo.core.reports.key_copies import EXCERPT_BYTES_MAX
 from dynamo.http.description import openapi_document_bytes
+from dynamo.installed import FEATURES
 
-DOCUMENT = json.loads(openapi_document_bytes("1"))
+DOCUMENT = json.loads(openapi_document_bytes("1", FEATURES))
 REPORTS = [
     path.removeprefix("/admin/")
     for path, methods in DOCUMENT["paths"].items()

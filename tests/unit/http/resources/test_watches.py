@@ -37,7 +37,7 @@ class Store:
         self.server = server
         self.client = client
         self.node = node
-        self.watches = server.dispatcher.watches
+        self.watches = server._streams
 
     def watch(self, query, headers=None, bucket=B):
         return watching(f"http://127.0.0.1:{self.server.port}{bucket}/watch?{query}", headers)
@@ -373,7 +373,7 @@ async def test_invalid_request_is_rejected(store, method):
         "/types/asleep/buckets/b/watch?key=k": 404,
     }
     assert {path: (await store.client.ask(method, path)).status for path in statuses} == statuses
-    assert store.watches.watch_count == 0
+    assert store.watches.stream_count == 0
 
 
 async def test_unused_parameter_gets_a_warning(store):
@@ -453,7 +453,7 @@ async def test_node_rejects_watches_while_it_follows_too_many_keys(
         await stream.initial()
         response = await store.client.get(f"{B}/watch?key=other")
         assert (response.status, response.headers["x-dynamo-error"]) == (503, "overloaded")
-    await until(lambda: not store.watches.watch_count)
+    await until(lambda: not store.watches.stream_count)
     assert await store.status("key=other") == 200
 
 
@@ -468,12 +468,12 @@ async def test_growing_prefix_ends_at_the_limit_of_its_node(store, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("watches_max", "own_connections", "accepted"), [(3, 9, 3), (99, 0, 2), (99, 5, 7)]
+    ("streams_max", "own_connections", "accepted"), [(3, 9, 3), (99, 0, 2), (99, 5, 7)]
 )
 async def test_watches_leave_connections_for_requests(
-    node, monkeypatch, watches_max, own_connections, accepted
+    node, monkeypatch, streams_max, own_connections, accepted
 ):
-    monkeypatch.setattr(limits, "WATCHES_MAX", watches_max)
+    monkeypatch.setattr(limits, "WATCHES_MAX", streams_max)
     budget = ClientFileBudget(4, 16, own_connections)
     async with serving_store(node, clients=budget) as store, AsyncExitStack() as stack:
         for _ in range(accepted):
@@ -505,8 +505,8 @@ async def test_client_that_never_reads_is_disconnected(store, monkeypatch):
     store.server._listener.sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     with socket.create_connection(("127.0.0.1", store.server.port)) as stalled:
         stalled.sendall(request_for("prefix="))
-        await until(lambda: store.watches.watch_count)
-        await until(lambda: not store.watches.watch_count)
+        await until(lambda: store.watches.stream_count)
+        await until(lambda: not store.watches.stream_count)
     assert (await store.metrics())["watched_keys"] == 0
 
 
@@ -621,5 +621,5 @@ async def test_metrics_and_traffic_report_count_open_watches(store):
         assert metrics["watch_events_total"] >= 5
         assert metrics["watch_reads_total"] >= 2
         assert (await store.read("/admin/traffic"))["watches"] == 2
-    await until(lambda: not store.watches.watch_count)
+    await until(lambda: not store.watches.stream_count)
     assert (await store.metrics())["watched_keys"] == 0

@@ -25,10 +25,11 @@ from dynamo.commands.bucket_names import (
 )
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import as_one_line
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket
 from dynamo.core.reports.wording import pluralize
-from dynamo.features.dumps.commands.dump_requests import KeysInConflict, ProgressLine, retry_option
+from dynamo.features.dumps.commands.dump_requests import KeysInConflict, retry_option
 from dynamo.features.dumps.commands.transfer.destination import ImportDestination
 from dynamo.features.dumps.commands.transfer.exporting import (
     may_have_default_ttl,

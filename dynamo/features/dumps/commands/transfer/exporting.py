@@ -14,11 +14,11 @@ from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Found
 from dynamo.commands.printing import as_one_line
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.bulk.bulk import KEYS_MAX
 from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
-from dynamo.features.dumps.commands.dump_requests import ProgressLine
 from dynamo.features.dumps.commands.transfer.large_keys import is_large_collection
 from dynamo.features.dumps.commands.transfer.redis_values import (
     as_record_value,

@@ -19,6 +19,7 @@ from dynamo.client.errors import BadAnswer, Denied
 from dynamo.client.paths import key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
+from dynamo.commands.progress import ProgressLine
 from dynamo.core.bulk.transfers import RedisKey, RedisValue
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
@@ -33,7 +34,7 @@ from dynamo.core.reports.wording import pluralize
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, NotPresent
-from dynamo.features.dumps.commands.dump_requests import DumpClient, ProgressLine, retry_request
+from dynamo.features.dumps.commands.dump_requests import DumpClient, retry_request
 from dynamo.features.dumps.commands.transfer.collection_spool import (
     SpooledCollection,
     spool_collection,

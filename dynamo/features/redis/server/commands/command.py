@@ -14,6 +14,7 @@ from dynamo.core.users.permissions import ANY, Permission, Scope
 from dynamo.core.users.rates import RateLimiter
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.api.pops import BlockedPop
+from dynamo.features.redis.api.services import RedisServices
 from dynamo.features.redis.rules.channels import Topic
 from dynamo.features.redis.rules.command import Words
 from dynamo.features.redis.rules.replies import Reply, ReplySequence
@@ -124,6 +125,7 @@ class RedisClient:
     is_node_stopping: bool = False
     waiter: BlockedPop | None = None
     on_wait: Callable[[], None] = lambda: None
+    redis: RedisServices = field(init=False)
     work_counter: WorkShare = field(init=False)
     subscriptions: dict[Topic, None] = field(default_factory=dict)
     outlet: SubscriberConnection | None = None
@@ -133,6 +135,7 @@ class RedisClient:
     deliveries: list[asyncio.Event] = field(default_factory=list)
 
     def __post_init__(self) -> None:
+        self.redis = self.api.installed[RedisServices]
         self.work_counter = self.api.work_budget.new_share()
 
     @property
@@ -149,7 +152,7 @@ class RedisClient:
     def publish(self, channel: bytes, message: bytes) -> int:
         """Publish a message, after the permission check. Returns the number of receivers."""
         self.published += 1
-        return self.api.pubsub.publish(channel, message, self.deliveries, self.work_counter)
+        return self.redis.pubsub.publish(channel, message, self.deliveries, self.work_counter)
 
     def key(self, name: bytes) -> Key:
         """A key of the selected database.

@@ -137,7 +137,7 @@ async def reset(client: RedisClient, _: Words) -> Reply:
     client.database = DATABASES[0]
     client.credentials = None
     if subscriptions.unsubscribe_all(client):
-        await client.api.pubsub.confirmed()
+        await client.redis.pubsub.confirmed()
     return StatusReply(b"RESET")
 
 
@@ -155,7 +155,7 @@ def config_get(client: RedisClient, words: Words) -> CommandPlan:
     if len(words) > 2 + 16:
         raise unsupported_error("CONFIG GET accepts at most 16 patterns")
     patterns = [GlobPattern(word.lower(), client.work_counter) for word in words[2:]]
-    policy = client.api.databases.eviction_policy(client.database)
+    policy = client.redis.databases.eviction_policy(client.database)
     settings = _SETTINGS | {b"maxmemory-policy": policy.encode()}
     found = (name for pattern in patterns for name in pattern.select(settings))
     return CommandPlan((), lambda _: {name: settings[name] for name in found})

@@ -53,7 +53,7 @@ def prefetch_key_counts(
     async def count() -> None:
         if check is not None:
             await check
-        await client.api.databases.refresh_key_counts()
+        await client.redis.databases.refresh_key_counts()
 
     return count() if {"Keyspace", "Dynamo"} & set(_section_titles(words)) else check
 
@@ -89,14 +89,14 @@ def _memory_section(client: RedisClient) -> _Fields:
         "used_memory_human": f"{memory_bytes / 2**20:.2f}M",
         "used_memory_rss": memory_bytes,
         "maxmemory": 0,
-        "maxmemory_policy": client.api.databases.eviction_policy(client.database),
+        "maxmemory_policy": client.redis.databases.eviction_policy(client.database),
     }
 
 
 def _stats_section(client: RedisClient) -> _Fields:
     totals = client.totals
-    expired, evicted = client.api.databases.expired_and_evicted_counts()
-    kinds = Counter(topic.is_pattern for topic in client.api.pubsub.topics())
+    expired, evicted = client.redis.databases.expired_and_evicted_counts()
+    kinds = Counter(topic.is_pattern for topic in client.redis.pubsub.topics())
     return {
         "total_connections_received": totals.accepted,
         "total_commands_processed": totals.commands,
@@ -105,8 +105,8 @@ def _stats_section(client: RedisClient) -> _Fields:
         "rejected_connections": totals.rejected,
         "expired_keys": expired,
         "evicted_keys": evicted,
-        "keyspace_hits": client.api.operations.hits,
-        "keyspace_misses": client.api.operations.misses,
+        "keyspace_hits": client.redis.operations.hits,
+        "keyspace_misses": client.redis.operations.misses,
         "pubsub_channels": kinds[False],
         "pubsub_patterns": kinds[True],
         "total_error_replies": totals.errors.by_code.total(),
@@ -126,7 +126,7 @@ def _key_counts(client: RedisClient) -> dict[str, KeyCount | None]:
     sees_all = client.has_permission(Permission.OBSERVE)
     return {
         f"db{database.bucket.decode()}": count
-        for database, count in client.api.databases.counts.items()
+        for database, count in client.redis.databases.counts.items()
         if sees_all or client.has_permission(Permission.LIST_KEYS, database)
     }
 
@@ -159,7 +159,7 @@ _SECTIONS: Final[dict[str, Callable[[RedisClient], _Fields]]] = {
     "Server": _server_section,
     "Clients": lambda client: {
         "connected_clients": client.totals.open_count,
-        "blocked_clients": client.api.pops.blocked_clients,
+        "blocked_clients": client.redis.pops.blocked_clients,
     },
     "Memory": _memory_section,
     "Persistence": lambda client: {"loading": 1 if client.api.why_not_serving() else 0},

@@ -14,7 +14,7 @@ async def rename(client: RedisClient, words: Words) -> Reply:
     """RENAME key newkey."""
     old = client.key(words[1])
     new = client.key(words[2])
-    await client.api.databases.rename(old, new, TIMEOUT_S, client.memory)
+    await client.redis.databases.rename(old, new, TIMEOUT_S, client.memory)
     return OK
 
 
@@ -24,7 +24,7 @@ async def scan(client: RedisClient, words: Words) -> Reply:
     count, pattern, kind = parse_scan_options(client, words[2:], takes_type=True)
     cursor, names = await _scan_page(client, cursor, count, pattern)
     if kind is not None:
-        names = await client.api.databases.filter_by_kind(client.database, names, kind)
+        names = await client.redis.databases.filter_by_kind(client.database, names, kind)
     return [b"%d" % cursor, names]
 
 
@@ -38,14 +38,14 @@ async def _scan_page(
     client: RedisClient, cursor: int, count: int | None, pattern: GlobPattern
 ) -> tuple[int, list[bytes]]:
     select = partial(_matching_names, client, pattern)
-    return await client.api.databases.scan(
+    return await client.redis.databases.scan(
         client.database, cursor, count, select, client.memory, pattern.prefix
     )
 
 
 async def dbsize(client: RedisClient, _: Words) -> Reply:
     """DBSIZE."""
-    return await client.api.databases.count_keys(client.database)
+    return await client.redis.databases.count_keys(client.database)
 
 
 async def flush(client: RedisClient, words: Words) -> Reply:
@@ -53,7 +53,7 @@ async def flush(client: RedisClient, words: Words) -> Reply:
     if [word.upper() for word in words[1:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         raise Failure(SYNTAX)
     is_all = words[0].upper() == b"FLUSHALL"
-    await client.api.databases.flush(DATABASES if is_all else [client.database])
+    await client.redis.databases.flush(DATABASES if is_all else [client.database])
     return OK
 
 

@@ -28,7 +28,7 @@ async def _run(
     if request.wait_s:
         client.waiter = waiter
     try:
-        popped = await client.api.pops.pop(
+        popped = await client.redis.pops.pop(
             request, PopClient(waiter, client.memory, TIMEOUT_S, check, client.on_wait)
         )
     except NotReady:

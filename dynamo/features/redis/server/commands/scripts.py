@@ -19,7 +19,7 @@ _KEY_PERMISSIONS: Final = (Permission.GET, Permission.PUT, Permission.DELETE)
 
 def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     """EVAL script count [key ...] [argument ...], EVALSHA with a SHA-1, and their _RO forms."""
-    scripts = client.api.scripts
+    scripts = client.redis.scripts
     name = words[0].lower()
     count = parse_integer(words[2])
     if count > len(words) - 3:
@@ -43,7 +43,7 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     on_keys = client.api.logins.granted_permissions(
         client.credentials, _KEY_PERMISSIONS, client.database
     )
-    granted = (*on_keys, *client.api.pubsub.channel_grants_for_script(client.credentials).entries)
+    granted = (*on_keys, *client.redis.pubsub.channel_grants_for_script(client.credentials).entries)
     script = Script(source, keys, arguments, granted, name.endswith(b"_ro"), client.protocol)
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
@@ -71,7 +71,7 @@ def prefetch_script(
 
     That is the login `check`, and then a fetch of the script's source if it is not cached.
     """
-    scripts = client.api.scripts
+    scripts = client.redis.scripts
     sha = words[1].lower()
 
     async def fetch() -> None:
@@ -87,14 +87,14 @@ def prefetch_script(
 
 async def load(client: RedisClient, words: Words) -> Reply:
     """SCRIPT LOAD script."""
-    scripts = client.api.scripts
+    scripts = client.redis.scripts
     await scripts.store(words[2], TIMEOUT_S)
     return scripts.add_to_cache(words[2])
 
 
 async def exists(client: RedisClient, words: Words) -> Reply:
     """SCRIPT EXISTS sha [sha ...]."""
-    scripts = client.api.scripts
+    scripts = client.redis.scripts
     shas = [word.lower() for word in words[2:]]
     await scripts.fetch_into_cache(shas, TIMEOUT_S)
     return [scripts.cached_source(sha) is not None for sha in shas]
@@ -104,7 +104,7 @@ async def flush(client: RedisClient, words: Words) -> Reply:
     """SCRIPT FLUSH [ASYNC | SYNC]."""
     if [word.upper() for word in words[2:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         raise Failure(SYNTAX)
-    await client.api.scripts.flush(TIMEOUT_S)
+    await client.redis.scripts.flush(TIMEOUT_S)
     return OK
 
 

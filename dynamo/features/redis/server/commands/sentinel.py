@@ -68,7 +68,7 @@ def _subcommand_runner(render: Callable[[RedisClient, Sequence[_Server]], Reply]
             return render(client, servers)
         if not api.why_not_serving():
             # Raise instead of hanging up, since no other node could serve the client either.
-            api.databases.require_usable()
+            api.readiness.require_redis_databases()
         return hang_up(client)
 
     return run

@@ -55,7 +55,7 @@ async def _read(
     small = {}
     large = []
     steps = [(client.key(name), [ReadKey(query)]) for name in names]
-    done = await client.api.operations.run(steps, TIMEOUT_S, client.memory)
+    done = await client.redis.operations.run(steps, TIMEOUT_S, client.memory)
     for name, outcomes in zip(names, done, strict=True):
         if isinstance(outcomes, DynamoError):
             outcomes.definite = True

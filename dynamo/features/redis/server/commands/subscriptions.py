@@ -57,7 +57,7 @@ def admit_publish(
     """Check a PUBLISH's permission and rate limit on arrival, so a refusal aborts its MULTI."""
 
     def admit() -> None:
-        client.api.pubsub.require_usable()
+        client.redis.pubsub.require_usable()
         channels.require_publishable(words[1], words[2])
         _check_publish(client, words[1])
         client.api.logins.charge_for_keys(client.credentials, client.origin, 1)
@@ -85,7 +85,7 @@ def publish(client: RedisClient, words: Words) -> CommandPlan:
         if client.has_failed_write:
             return failure_reply(client, earlier_write_failed_error())
         try:
-            client.api.pubsub.require_capacity()
+            client.redis.pubsub.require_capacity()
         except Overloaded as error:
             return failure_reply(client, error)
         return client.publish(words[1], words[2])
@@ -95,12 +95,12 @@ def publish(client: RedisClient, words: Words) -> CommandPlan:
 
 def pubsub(client: RedisClient, words: Words) -> CommandPlan:
     """PUBSUB CHANNELS, NUMSUB and NUMPAT."""
-    client.api.pubsub.require_usable()
+    client.redis.pubsub.require_usable()
     client.api.logins.charge_for_keys(client.credentials, client.origin, 1)
 
     def render(_: object) -> Reply:
         try:
-            return client.api.pubsub.answer_pubsub_command(
+            return client.redis.pubsub.answer_pubsub_command(
                 client.credentials, words, client.work_counter
             )
         except Failure as failure:
@@ -124,14 +124,14 @@ def subscribe(*, is_pattern: bool) -> Runner:
             )
         of_cluster = [topic for topic in topics if _is_cluster_topic(client, topic)]
         api.logins.charge_for_keys(client.credentials, client.origin, len(of_cluster))
-        api.pubsub.subscribe(_recipient(client), client.credentials, of_cluster)
+        client.redis.pubsub.subscribe(_recipient(client), client.credentials, of_cluster)
         confirmed = []
         for topic in topics:
             client.subscriptions[topic] = None
             confirmed.append(Push([words[0].lower(), topic.name, len(client.subscriptions)]))
         if of_cluster:
             client.ensure_subscriber_buffer().hold_messages()
-            await api.pubsub.confirmed()
+            await client.redis.pubsub.confirmed()
         return ReplySequence(confirmed)
 
     return run
@@ -142,7 +142,7 @@ def _is_cluster_topic(client: RedisClient, topic: Topic) -> bool:
 
     Raises if the subscription is refused.
     """
-    pubsub = client.api.pubsub
+    pubsub = client.redis.pubsub
     if topic.name in _SENTINEL_NAMES:
         return False
     if topic in _DUAL_USE_TOPICS:
@@ -173,7 +173,7 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
             held.pop(topic, None)
             confirmed.append(Push([words[0].lower(), topic.name, len(held)]))
         if _end(client, topics):
-            await client.api.pubsub.confirmed()
+            await client.redis.pubsub.confirmed()
         return ReplySequence(confirmed or [Push([words[0].lower(), None, len(held)])])
 
     return run
@@ -182,7 +182,7 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
 def renew_login(client: RedisClient) -> None:
     """After a login, give its credentials to the subscriptions that the same user has made."""
     if client.subscriptions and client.credentials:
-        client.api.pubsub.renew_login(_recipient(client), client.credentials)
+        client.redis.pubsub.renew_login(_recipient(client), client.credentials)
 
 
 def unsubscribe_all(client: RedisClient) -> bool:
@@ -193,7 +193,9 @@ def unsubscribe_all(client: RedisClient) -> bool:
 
 
 def _end(client: RedisClient, topics: Sequence[Topic]) -> bool:
-    return client.mailbox is not None and client.api.pubsub.unsubscribe(_recipient(client), topics)
+    return client.mailbox is not None and client.redis.pubsub.unsubscribe(
+        _recipient(client), topics
+    )
 
 
 def _recipient(client: RedisClient) -> SubscriberCallbacks:

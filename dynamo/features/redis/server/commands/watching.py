@@ -30,8 +30,8 @@ async def watch(client: RedisClient, words: Words) -> Reply:
     if len(versions) + len(keys) > TRANSACTION_KEYS_MAX:
         raise unsupported_error(f"a connection can WATCH at most {TRANSACTION_KEYS_MAX} keys")
     if len(versions) + len(keys) > 1:
-        client.api.operations.require_transactions(client.database, "WATCH on several keys")
-    databases = client.api.databases
+        client.redis.operations.require_transactions(client.database, "WATCH on several keys")
+    databases = client.redis.databases
     began_s = client.api.stopwatch_s()
     deadline_s = asyncio.get_running_loop().time() + TIMEOUT_S
     found = await databases.run_key_operations(

@@ -17,13 +17,13 @@ import click
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.client.values import Found
 from dynamo.commands.printing import escape_unprintable
-from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.commands.progress import ProgressLine
+from dynamo.core.buckets.property_settings import DATABASES, REDIS_TYPE
 from dynamo.core.bulk.transfers import BucketLimits
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import KEY_BYTES_MAX
 from dynamo.core.reports.wording import pluralize
-from dynamo.features.dumps.commands.dump_requests import ProgressLine
 from dynamo.features.dumps.commands.transfer import redis_values
 from dynamo.features.dumps.commands.transfer.collection_spool import SpooledCollection
 from dynamo.features.dumps.commands.transfer.exporting import (
@@ -49,7 +49,6 @@ from dynamo.features.dumps.commands.transfer.pacing import UNLIMITED
 from dynamo.features.dumps.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.features.dumps.commands.transfer.requests import TransferClient
 from dynamo.features.dumps.commands.transfer.summary import ImportSummary, key_text
-from dynamo.features.redis.api.databases import DATABASES
 
 EXPIRY_SLACK_S: Final = 5.0
 """The tolerance when the expiry times of source and copy are compared.
