@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 TESTS = Path(__file__).parent.parent
-HTTP, RESP = "unit/http/test_logins.py", "unit/resp/test_logins.py"
+HTTP, RESP = "unit/http/test_logins.py", "unit/features/redis/server/test_logins.py"
 TLS, TRIAL = "unit/rpc/test_tls.py", "cluster/test_security.py"
 
 _UNPROVEN = [

@@ -229,11 +229,11 @@ TABLE = [
 def long_deadlines(monkeypatch):
     for name in (
         "api.freezes.FREEZE_S_MIN",  # the command shares its process with the node
-        "resp.session.TIMEOUT_S",
-        "resp.plans.TIMEOUT_S",
-        "node.extensions.coverage.dump_restorer.PAGE_S",
-        "commands.dump_requests.ANSWER_S_MAX",
-        "commands.transfer.commands._REQUEST_S",
+        "features.redis.server.session.TIMEOUT_S",
+        "features.redis.server.plans.TIMEOUT_S",
+        "features.dumps.node.dump_restorer.PAGE_S",
+        "features.dumps.commands.dump_requests.ANSWER_S_MAX",
+        "features.dumps.commands.transfer.commands._REQUEST_S",
     ):
         monkeypatch.setattr(f"dynamo.{name}", TIMEOUT_S)
     monkeypatch.setattr(RespClient, "timeout_s", TIMEOUT_S)

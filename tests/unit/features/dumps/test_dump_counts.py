@@ -29,7 +29,7 @@ from dynamo.features.dumps.rules.contents import (
 )
 from dynamo.features.dumps.rules.decisions import RestoreRules, decide
 from dynamo.features.dumps.rules.states import validate_states
-from tests.unit.core.dump_samples import KEY, A, header_of
+from tests.unit.features.dumps.dump_samples import KEY, A, header_of
 
 PLAIN = Value(body=b"", content_type="a/b")
 

@@ -17,7 +17,7 @@ from dynamo.features.dumps.rules.buckets import plan_restore
 from dynamo.features.dumps.rules.contents import KeySelection
 from dynamo.features.dumps.rules.protections import keeps_siblings, was_reset
 from tests.search import SEARCH, sized
-from tests.unit.core.dump_samples import header_of
+from tests.unit.features.dumps.dump_samples import header_of
 
 CASES_PER_SEED = 40
 COUNTS = [1, 2, 3, 4, "one", "quorum", "all"]

@@ -38,7 +38,7 @@ from dynamo.features.dumps.rules.contents import (
 from dynamo.features.dumps.rules.decisions import RestoreRules, decide
 from dynamo.features.dumps.rules.frames import FIRST_LINE, FrameReader, FrameWriter
 from dynamo.features.dumps.rules.states import validate_states
-from tests.unit.core.dump_samples import KEY, A, B, header_of
+from tests.unit.features.dumps.dump_samples import KEY, A, B, header_of
 
 PAGES = [
     DumpPage([KEY], [b"one"], DumpCursor(0, KEY)),

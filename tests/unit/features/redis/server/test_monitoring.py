@@ -8,8 +8,8 @@ from dynamo.core.users.permissions import Permission
 from dynamo.features.redis.server import activity
 from dynamo.node.reports import keyspace
 from tests.support.redis_client import encode_command, front_end
+from tests.unit.features.redis.server.users import user
 from tests.unit.http.nodes import until
-from tests.unit.resp.users import user
 
 OWNER = ("AUTH", "local-admin", "of this start")
 

@@ -14,8 +14,8 @@ from dynamo.features.redis.api.services import RedisServices
 from dynamo.features.redis.node.blocking_pops import waiters
 from dynamo.features.redis.server.commands.command import TIMEOUT_S
 from tests.support.redis_client import CLOSED, RespClient, front_end
+from tests.unit.features.redis.server.users import GET, PUT, user
 from tests.unit.http.nodes import HeldKeyRequests
-from tests.unit.resp.users import GET, PUT, user
 
 pytestmark = pytest.mark.slow
 

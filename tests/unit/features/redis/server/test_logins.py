@@ -10,7 +10,7 @@ from dynamo.errors import Overloaded
 from dynamo.features.redis.server import connection
 from dynamo.features.redis.server.commands.table import COMMANDS
 from tests.support.redis_client import CLOSED, front_end
-from tests.unit.resp.users import DELETE, GET, PUT, user
+from tests.unit.features.redis.server.users import DELETE, GET, PUT, user
 
 SECRET = b"4711081542"
 

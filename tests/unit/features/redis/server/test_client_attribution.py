@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.redis_client import front_end
-from tests.unit.resp.users import GET, PUT, user
+from tests.unit.features.redis.server.users import GET, PUT, user
 
 LARGE = b"x" * 20_000
 
