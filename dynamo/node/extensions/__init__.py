@@ -1,1 +1,1 @@
-"""Features built on top of the Dynamo paper's core. That core imports nothing from here."""
+"""Parts of the store that go beyond the Dynamo paper. The paper's parts do not import them."""
