@@ -1,4 +1,4 @@
-"""The optional features of a node. Without them, it is the store of the paper, served over HTTP.
+"""The optional features of a node. Without them, it serves the store over HTTP only.
 
 A feature must follow those that it needs.
 """
