@@ -1,7 +1,7 @@
 """Decides which sloppy requests the latency guarantee covers, and describes those that miss it.
 
 The guarantee is under "Availability" in `docs/reference/promises.md`, and its exceptions are under
-"Partial failures" in `docs/reference/limits.md`. An exclusion follows from the recorded faults and
+"Partial failures" on the same page. An exclusion follows from the recorded faults and
 the key's placement, so it applies to fast and slow requests alike.
 """
 

@@ -54,7 +54,7 @@ ROTTING = (Table.OBJECTS, Table.TREES, Table.HINTS, Table.HINT_ORDER, Table.TOMB
 LIE_S_MAX = 4.0
 """A disk that goes back by more than a tombstone takes to be collected brings the value back.
 
-That is a risk of `durability = "os"` (operate/limits.md, "Outdated data").
+That is a risk of `durability = "os"` (promises.md, "Outdated data").
 """
 
 

@@ -25,7 +25,7 @@ LABELS = ("label_a", "label_b", "label_c")
 """Custom properties that the store keeps without interpreting. Their values are distinguishable."""
 
 ALONE = WriteQuorum(n=1, w=1)
-"""A change is acknowledged by one node, and can be lost with its disk (limits.md, "Buckets")."""
+"""A change is acknowledged by one node, and can be lost with its disk (promises.md)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

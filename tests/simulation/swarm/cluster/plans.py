@@ -293,7 +293,7 @@ def _draw_members(seed: int) -> Plan:
     kinds = [kind for kind in CHANGES if rng.random() < 0.5] or ["join", "leave"]
     troubles = plan.troubles
     # A disk that goes back forgets votes and refusals, which no agreement survives. That is a risk
-    # of `durability = "os"` (operate/limits.md, "Outdated data").
+    # of `durability = "os"` (promises.md, "Outdated data").
     faults = ["wipe" if kind == "tail" else kind for kind in troubles.kinds]
     if plan.has_losses and rng.random() < 0.7:
         kinds += rng.sample(DEATHS, rng.randint(1, 2))

@@ -127,7 +127,7 @@ class Sessions(Application):
         if is_heard or self._plan.deletes != "win":
             return is_heard or logout.reply == 0
         # The new key does not carry the record of the delete. An update that finds it beside the
-        # old one makes one key of them, which the delete ends (operate/limits.md, "Regions").
+        # old one makes one key of them, which the delete ends (promises.md, "Regions").
         if history.may_know(logout, request) or any(
             history.may_know(one.request, request) and not history.must_know(one.request, logout)
             for one in session.saves
