@@ -155,7 +155,6 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
             `/admin/hidden-writes`.
         pacing_rate: The current limit on background work, in units per second.
         serves: Whether the node accepts client requests. False during startup and shutdown.
-        is_level_due: Always false.
         duplicates: The node IDs that a second process was seen using, each with that process's
             address.
         strangers: The members whose addresses were found to belong to nodes of a different cluster.
@@ -210,7 +209,6 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     hidden_writes: Whole = 0
     pacing_rate: Amount = 0
     serves: bool = True
-    is_level_due: bool = False
     duplicates: Mapping[NodeId, str] = {}
     strangers: Sequence[NodeId] = ()
     rivals: Sequence[NodeId] = ()

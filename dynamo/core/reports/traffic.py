@@ -125,10 +125,8 @@ class Traffic(Struct, frozen=True, kw_only=True):
         siblings: The requested keys with the most siblings, if at least 5. Not sampled.
         failures: The error responses other than `not-found`, most frequent first. Not sampled.
         listings: The most frequent listings, key counts and queries. Not sampled.
-        outdated: Always empty.
         workloads: The workloads with waiting, delayed or rejected requests, ordered by `waiting`,
             `rejected` and `waited_s`. Not sampled.
-        workloads_unknown: Always empty.
         watches: The number of open watches on the nodes that responded.
     """
 
@@ -145,9 +143,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
     siblings: Sequence[KeyWithSiblings] = ()
     failures: Sequence[FailureCount] = ()
     listings: Sequence[ListingCount] = ()
-    outdated: Sequence[NodeId] = ()
     workloads: Sequence[ThrottledWorkload] = ()
-    workloads_unknown: Sequence[NodeId] = ()
     watches: int = 0
 
 
