@@ -31,7 +31,6 @@ from dynamo.features.dumps.commands.dump_checks import (
 from dynamo.features.dumps.commands.dump_requests import (
     DumpClient,
     key_selection_of,
-    retry_request,
     with_dump_options,
 )
 from dynamo.features.dumps.rules.contents import (
@@ -319,7 +318,7 @@ async def _dump(
         while cursor.partition < header.partitions:
             appending = asyncio.create_task(asyncio.to_thread(written.append, page, out))
             try:
-                page = await retry_request(next_page, retry_s)
+                page = await client.retry(next_page, retry_s)
             finally:
                 await appending
             cursor = page.cursor

@@ -1,6 +1,5 @@
 """What `dynamo dump` and `dynamo restore` share: options, retries, progress."""
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
@@ -10,16 +9,15 @@ import click
 from dynamo.client.answers import HttpAnswer, expect_status
 from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer, RateLimited
+from dynamo.client.network.blocking import BlockingConnections
 from dynamo.client.paths import name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.commands.bucket_names import require_unambiguous_bucket
 from dynamo.commands.progress import ProgressLine
-from dynamo.core.dumps.verdicts import Outcome
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import pluralize
-from dynamo.credentials import CredentialOptions
 from dynamo.errors import BadRequest, DynamoError
-from dynamo.features.dumps.rules.contents import KeySelection, RestorePageRequest, decode, encode
+from dynamo.features.dumps.rules.contents import KeySelection, decode, encode
 from dynamo.terminal.options import (
     FiniteRange,
     current_command_with_option,
@@ -91,14 +89,13 @@ def key_selection_of(
 class DumpClient(Client):
     """A client for internal endpoints that only the CLI uses, such as dump and restore."""
 
-    def __init__(self, urls: Sequence[str], login: CredentialOptions | None = None) -> None:
-        super().__init__(
-            urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or given_credential_options())
-        )
+    def __init__(self, urls: Sequence[str], timeout_s: float = ANSWER_S_MAX) -> None:
+        super().__init__(urls, timeout_s=timeout_s, direct=False, **given_credential_options())
+        self.urls = urls
 
     async def send_request(self, request: ClientRequest) -> HttpAnswer:
         """Send a request, with failover."""
-        return await self._client_parts.exchange(request)
+        return await self._client_parts.exchange(request, ANSWER_S_MAX)
 
     async def post(self, path: str, asked: object, shape: type[_T]) -> _T:
         """POST a MessagePack request, with failover, and decode the answer as `shape`."""
@@ -110,12 +107,32 @@ class DumpClient(Client):
         except BadRequest as error:
             raise BadAnswer(str(error)) from error
 
-    async def restore(self, given: RestorePageRequest) -> list[Outcome]:
-        """Restore a page of keys, and return the outcome of each.
+    async def retry(self, attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:
+        """Repeat `attempt` until it succeeds. Its argument says whether an earlier one failed.
 
-        If the node stopped early, the list covers only the first keys.
+        Raises:
+            DynamoError: a node rejected the request, or attempts kept failing for `retry_s`.
         """
-        return await self.post("/admin/restore/pages", given, list[Outcome])
+        until_s = time.monotonic() + retry_s
+        failures = 0
+        last_report = ""
+        while True:
+            try:
+                return await attempt(failures > 0)
+            except DynamoError as error:
+                is_refused = isinstance(error, BadRequest) and not isinstance(error, RateLimited)
+                if is_refused or (failures >= _QUIET_PAUSES and time.monotonic() >= until_s):
+                    raise
+                if failures >= _QUIET_PAUSES and last_report != (last_report := str(error)):
+                    ProgressLine.print_message(f"{last_report}; retrying for up to {retry_s:g} s")
+            await self._client_parts.connections.sleep(PAUSES_S[min(failures, len(PAUSES_S) - 1)])
+            failures += 1
+
+
+class BlockingDumpClient(DumpClient):
+    """A `DumpClient` for `run_blocking`, which all threads can share like a `SyncClient`."""
+
+    _connections_type = BlockingConnections
 
 
 class KeysInConflict(click.ClickException):
@@ -129,25 +146,3 @@ class KeysInConflict(click.ClickException):
             " overwrite the cluster's values with those in the file, run:\n"
             f"  {current_command_with_option('--replace')}"
         )
-
-
-async def retry_request(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:
-    """Retry `attempt` until it succeeds. Its argument says whether an earlier attempt failed.
-
-    Raises:
-        DynamoError: a node rejected the request, or attempts kept failing for `retry_s` seconds.
-    """
-    until_s = time.monotonic() + retry_s
-    failures = 0
-    last_report = ""
-    while True:
-        try:
-            return await attempt(failures > 0)
-        except DynamoError as error:
-            is_refused = isinstance(error, BadRequest) and not isinstance(error, RateLimited)
-            if is_refused or (failures >= _QUIET_PAUSES and time.monotonic() >= until_s):
-                raise
-            if failures >= _QUIET_PAUSES and last_report != (last_report := str(error)):
-                ProgressLine.print_message(f"{last_report}; retrying for up to {retry_s:g} s")
-        await asyncio.sleep(PAUSES_S[min(failures, len(PAUSES_S) - 1)])
-        failures += 1

@@ -15,7 +15,7 @@ from dynamo.commands.progress import ProgressLine
 from dynamo.core.dumps.tombstone_hold import RENEWAL_MS
 from dynamo.core.ids import Bucket, bucket_and_type_prefixes
 from dynamo.errors import CodecError, DynamoError
-from dynamo.features.dumps.commands.dump_requests import DumpClient, retry_request
+from dynamo.features.dumps.commands.dump_requests import DumpClient
 from dynamo.features.dumps.commands.restore_properties import PropertyRestorer
 from dynamo.features.dumps.commands.restore_report import RestoreReport
 from dynamo.features.dumps.rules.contents import (
@@ -230,4 +230,4 @@ class RestoreRun:
     async def _send(self, client: DumpClient, request: RestoreKeysRequest) -> RestoredKeys:
         self.sent_s = time.monotonic()
         post = partial(client.post, "/admin/restore/keys", request, RestoredKeys)
-        return await retry_request(lambda _has_failed: post(), self.retry_s)
+        return await client.retry(lambda _has_failed: post(), self.retry_s)

@@ -5,17 +5,17 @@ import importlib.util
 import io
 import tempfile
 import time
-from collections.abc import Callable, Iterable
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
 import click
 
+from dynamo.client.network.blocking import run_blocking
 from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum, name_bytes
-from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.bucket_names import (
     NoKeysSelected,
@@ -27,9 +27,12 @@ from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import as_one_line
 from dynamo.commands.progress import ProgressLine
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.ids import Bucket
 from dynamo.core.reports.wording import pluralize
-from dynamo.features.dumps.commands.dump_requests import KeysInConflict, retry_option
+from dynamo.features.dumps.commands.dump_requests import (
+    BlockingDumpClient,
+    KeysInConflict,
+    retry_option,
+)
 from dynamo.features.dumps.commands.transfer.destination import ImportDestination
 from dynamo.features.dumps.commands.transfer.exporting import (
     may_have_default_ttl,
@@ -64,7 +67,6 @@ from dynamo.terminal.options import (
     OutputPath,
     RepeatableCommand,
     current_command_with_option,
-    given_credential_options,
     with_node_options,
 )
 from dynamo.terminal.output_files import is_stream, open_output, overwrite_option
@@ -277,7 +279,6 @@ def import_(
                 source,
                 name,
                 client,
-                urls,
                 importer,
                 is_dry=dry_run,
                 skips_unfit=skip_unsupported,
@@ -308,9 +309,8 @@ def import_(
         columns=[column.strip() for column in columns.split(",")] if columns else None,
     )
     with name_file_in_errors(path), open_input(path) as file, _client(urls) as client:
-        bucket = client.bucket(name, bucket_type=bucket_type)
-        requests = TransferClient(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
-        destination = ImportDestination(bucket, requests, as_objects=objects)
+        requests = TransferClient(client, name, bucket_type)
+        destination = ImportDestination(requests, as_objects=objects)
         if name_bytes(bucket_type) == REDIS_TYPE and not (destination.is_redis or objects):
             raise click.UsageError(
                 f"Redis clients cannot read bucket {as_one_line(name)}; specify a database from 0"
@@ -328,7 +328,7 @@ def import_(
         with closing(FirstLines()) as first_lines:
             summary = ImportSummary(destination.ttl_s if ttl_s is None else 0, first_lines)
             entries = storable(read(file, ProgressLine.print_message))
-            _import(importer(bucket, requests), entries, summary, total)
+            _import(importer(requests), entries, summary, total)
 
 
 def _import(
@@ -432,22 +432,26 @@ def export(
         tempfile.TemporaryFile() as spool,
         _client(urls) as client,
     ):
-        bucket = client.bucket(name, bucket_type=bucket_type)
+        requests = TransferClient(client, name, bucket_type)
+        bucket = requests.objects
         listed = spool_keys(spool, bucket, prefix)
         if not (listed or allow_empty):
             selection = f"bucket {as_one_line(name)} of type {as_one_line(bucket_type)}"
             raise NoKeysSelected(f"--prefix in {selection}" if prefix else selection)
         progress = ProgressLine("exporting", listed)
-        database = _database(urls, named := Bucket(name_bytes(bucket_type), name_bytes(name)))
+        is_redis = (
+            requests.bucket.bucket_type == REDIS_TYPE and requests.read_limits().is_redis_database
+        )
+        database = requests if is_redis else None
         records = partial(
-            records_of_siblings, says_never=may_have_default_ttl(bucket), is_redis=bool(database)
+            records_of_siblings, says_never=may_have_default_ttl(bucket), is_redis=is_redis
         )
         file.write(preamble)
         for key, found in read_spooled_values(spool, bucket, database, retry_s):
             its = records(key, found, time.time())
             if is_large_collection(found):
-                large = LargeKeyTransfer(database or TransferClient(urls, named), retry_s)
-                its = split_into_part_records(its, large.read_pages(key, is_redis=bool(database)))
+                large = LargeKeyTransfer(requests, retry_s)
+                its = split_into_part_records(its, large.read_pages(key, is_redis=is_redis))
             file.writelines(map(render, split_long_values(its)))
             if found.siblings:
                 keys += 1
@@ -462,13 +466,10 @@ def export(
         )
 
 
-def _database(urls: list[str], bucket: Bucket) -> TransferClient | None:
-    """A `TransferClient` for the bucket if it is a Redis database; else None."""
-    if bucket.bucket_type != REDIS_TYPE:
-        return None
-    requests = TransferClient(urls, bucket)
-    return requests if requests.read_limits().is_redis_database else None
-
-
-def _client(urls: list[str]) -> SyncClient:
-    return SyncClient(urls, timeout_s=_REQUEST_S, direct=False, **given_credential_options())
+@contextmanager
+def _client(urls: list[str]) -> Iterator[BlockingDumpClient]:
+    client = BlockingDumpClient(urls, _REQUEST_S)
+    try:
+        yield client
+    finally:
+        run_blocking(client.close())

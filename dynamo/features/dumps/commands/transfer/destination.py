@@ -7,7 +7,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.client.errors import Denied
-from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.usage_warnings import KEEP_SIBLINGS, why_no_siblings
 from dynamo.core.expiry.ttl import TTL_S_MAX, lifetime_of
 from dynamo.core.values import value_bytes
@@ -30,9 +29,7 @@ class ImportDestination:
         ttl_s: the bucket's default TTL; 0 if it has none, or if that cannot be read.
     """
 
-    def __init__(
-        self, bucket: SyncBucketClient, requests: TransferClient, *, as_objects: bool
-    ) -> None:
+    def __init__(self, requests: TransferClient, *, as_objects: bool) -> None:
         """Fetch the bucket's properties and limits.
 
         With `as_objects`, a Redis database is treated as an ordinary bucket.
@@ -41,7 +38,7 @@ class ImportDestination:
             BadRequest: nothing can be imported into the bucket.
         """
         try:
-            properties = bucket.properties()
+            properties = requests.objects.properties()
         except Denied as error:
             if error.status != 403:
                 raise

@@ -66,7 +66,6 @@ class Importer:
 
     def __init__(
         self,
-        bucket: SyncBucketClient,
         requests: TransferClient,
         options: PutOptions,
         *,
@@ -74,6 +73,7 @@ class Importer:
         retry_s: float,
         pacer: ImportPacer = UNLIMITED,
     ) -> None:
+        bucket = requests.objects
         if requests.bucket.bucket_type == REDIS_TYPE:  # only the file's plain objects are put
             options = options | PutOptions(as_object=True)
         # `pr=1`, because stand-in (fallback) nodes alone cannot tell whether a key exists.

@@ -4,11 +4,9 @@ A collection is read in pages. It is stored as `dynamo restore` does it: first i
 root record that points to them.
 """
 
-import asyncio
 import secrets
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final, Literal, TypeVar
 
@@ -16,6 +14,7 @@ import msgspec
 
 from dynamo.client.answers import expect_status, is_not_found
 from dynamo.client.errors import BadAnswer, Denied
+from dynamo.client.network.blocking import run_blocking
 from dynamo.client.paths import key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
@@ -34,7 +33,6 @@ from dynamo.core.reports.wording import pluralize
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, NotPresent
-from dynamo.features.dumps.commands.dump_requests import DumpClient, retry_request
 from dynamo.features.dumps.commands.transfer.collection_spool import (
     SpooledCollection,
     spool_collection,
@@ -128,7 +126,7 @@ class LargeKeyTransfer:
         """
         progress = ProgressLine(f"importing {_quote(key)}")
         dot = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1)
-        now_ms = self._requests.fetch_cluster_time_ms()
+        now_ms = self._requests.read_limits().time_ms
         members = ChunkedMembers(collection.kind, collection.build_tries(dot, now_ms))
         incarnation = Content(collection.kind, ContentNode((), members), now_ms)
         if ttl_s:
@@ -142,18 +140,6 @@ class LargeKeyTransfer:
         encoded = encode_key(Key(*self._requests.bucket, key))
         roots = root_chunk_ids_in_siblings(state)
 
-        async def give(
-            client: DumpClient, page: RestorePageRequest, _has_failed: bool
-        ) -> list[Outcome]:
-            return await client.restore(page)
-
-        async def send(pages: Iterable[RestorePageRequest]) -> list[Outcome]:
-            outcomes = []
-            async with self._requests.new_client() as client:
-                for page in pages:
-                    outcomes += await retry_request(partial(give, client, page), self._retry_s)
-            return outcomes
-
         total = collection.count_chunks(roots)
         batches = _with_progress(_pieces(collection.chunks(roots), self._pacer), total, progress)
         pieces = (
@@ -164,14 +150,18 @@ class LargeKeyTransfer:
             _NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True, replace=replaces
         )
         try:
-            asyncio.run(
-                send(RestorePageRequest(_NO_CLUSTER, [], [], pieces=[piece]) for piece in pieces)
-            )
-            return is_wanted() and asyncio.run(send([last])) != ["conflict"]
+            for piece in pieces:
+                self._restore(RestorePageRequest(_NO_CLUSTER, [], [], pieces=[piece]))
+            return is_wanted() and self._restore(last) != ["conflict"]
         except Denied as error:
             raise BadRequest(
                 f"importing a large collection requires the same grants as a restore: {error}"
             ) from None
+
+    def _restore(self, page: RestorePageRequest) -> list[Outcome]:
+        client = self._requests.client
+        post = partial(client.post, "/admin/restore/pages", page, list[Outcome])
+        return run_blocking(client.retry(lambda _has_failed: post(), self._retry_s))
 
     def _redis_pages(self, key: bytes) -> Iterator[RedisValue]:
         for page in self._pages(key, "redis", partial(msgspec.msgpack.decode, type=RedisKey)):
@@ -185,7 +175,7 @@ class LargeKeyTransfer:
         self, key: bytes, resource: Literal["redis", "datatypes"], parse: Callable[[bytes], _P]
     ) -> Iterator[_P]:
         """Read a collection page by page. Raises `NotPresent` if the key is gone."""
-        client = self._requests.new_client()
+        client = self._requests.client
         path = key_path(Key(*self._requests.bucket, key), resource)
 
         async def ask(continuation: str, _has_failed: bool) -> _P:
@@ -204,19 +194,13 @@ class LargeKeyTransfer:
         progress = ProgressLine(f"reading {_quote(key)}")
         page_count = 0
         continuation: str | None = "0"
-        with asyncio.Runner() as runner:
-            runner.run((opened := AsyncExitStack()).enter_async_context(client))
-            try:
-                while continuation is not None:
-                    self._pacer.wait_to_send(1)
-                    yield (
-                        page := runner.run(retry_request(partial(ask, continuation), self._retry_s))
-                    )
-                    continuation = page.continuation
-                    page_count += 1
-                    progress.show(pluralize(page_count, "page"))
-            finally:
-                runner.run(opened.aclose())
+        while continuation is not None:
+            self._pacer.wait_to_send(1)
+            page = run_blocking(client.retry(partial(ask, continuation), self._retry_s))
+            yield page
+            continuation = page.continuation
+            page_count += 1
+            progress.show(pluralize(page_count, "page"))
 
 
 def _quote(key: bytes) -> str:

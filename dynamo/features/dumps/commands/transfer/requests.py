@@ -1,11 +1,8 @@
-"""Reads a bucket's limits, and reads and writes Redis keys (see `core/bulk/transfers.py`).
-
-Each call runs an event loop of its own, so any thread can make it.
-"""
+"""Reads a bucket's limits, and reads and writes Redis keys (see `core/bulk/transfers.py`)."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Final, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
 
 import msgspec
 from msgspec import Raw
@@ -13,8 +10,10 @@ from msgspec import Raw
 from dynamo.client.answers import expect_status, is_not_found
 from dynamo.client.bulk.pages import error_of_bulk_result
 from dynamo.client.errors import BadAnswer, Lost, Unreachable
-from dynamo.client.paths import Quorum, bucket_path, key_path
+from dynamo.client.network.blocking import run_blocking
+from dynamo.client.paths import Name, Quorum, bucket_path, key_path, name_bytes
 from dynamo.client.requests import ClientRequest
+from dynamo.client.sync_client import SyncBucketClient
 from dynamo.core.bulk.bulk import BulkResponseBody
 from dynamo.core.bulk.transfers import (
     PAGE_BYTES_MAX,
@@ -25,47 +24,30 @@ from dynamo.core.bulk.transfers import (
 )
 from dynamo.core.ids import Bucket, Key
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
-from dynamo.features.dumps.commands.dump_requests import DumpClient
+from dynamo.features.dumps.commands.dump_requests import BlockingDumpClient, DumpClient
 from dynamo.features.dumps.rules.contents import decode, encode
-from dynamo.terminal.options import given_credential_options
 
 KEYS_AT_ONCE: Final = 8
-
-_Done = TypeVar("_Done")
 
 _NOT_SENT: Final = "not sent, because an earlier request failed"
 _FRAMING_BYTES: Final = 16  # encoding overhead of a page, and of each key in it
 
 
 class TransferClient:
-    """Sends one bucket's import and export requests to the nodes at `urls`."""
+    """Sends one bucket's import and export requests. `objects` is its ordinary client."""
 
-    def __init__(self, urls: list[str], bucket: Bucket) -> None:
-        self.bucket = bucket
-        self._urls = urls
-        # Read the options now, since worker threads cannot see click's context.
-        self._login = given_credential_options()
-
-    def new_client(self) -> DumpClient:
-        """A new client, for use in the calling thread's event loop."""
-        return DumpClient(self._urls, self._login)
-
-    def fetch_cluster_time_ms(self) -> int:
-        """The cluster's current time in milliseconds, as a node reports it."""
-        return self.read_limits().time_ms
+    def __init__(self, client: BlockingDumpClient, name: Name, bucket_type: Name) -> None:
+        self.client = client
+        self.objects = SyncBucketClient(client.bucket(name, bucket_type=bucket_type))
+        self.bucket = Bucket(name_bytes(bucket_type), name_bytes(name))
 
     def read_limits(self) -> BucketLimits:
-        """The bucket's limits, as a node reports them."""
+        """The bucket's limits and the cluster's current time, as a node reports them."""
         request = ClientRequest(method="GET", path=f"{bucket_path(self.bucket)}/limits")
-
-        async def ask() -> BucketLimits:
-            async with self.new_client() as client:
-                answer = await client.send_request(request)
-            expect_status(answer, 200, read=True)
-            return msgspec.json.decode(answer.body, type=BucketLimits)
-
+        answer = run_blocking(self.client.send_request(request))
+        expect_status(answer, 200, read=True)
         try:
-            return asyncio.run(ask())
+            return msgspec.json.decode(answer.body, type=BucketLimits)
         except msgspec.DecodeError as error:
             raise BadAnswer(
                 f"invalid bucket limits in the response: {error}", definite=True
@@ -74,21 +56,43 @@ class TransferClient:
     def read_redis_keys(
         self, keys: Sequence[bytes]
     ) -> list[tuple[bytes, RedisKey | DynamoError | None]]:
-        """The value of each key; None if it is missing or not a Redis key."""
+        """The value of each key; None if it is missing or not a Redis key.
 
-        async def read(client: DumpClient, key: bytes) -> RedisKey | None:
-            options = [("sloppy_quorum", False)]
-            request = ClientRequest(method="GET", path=self._path_of(key), options=options)
-            answer = await client.send_request(request)
-            if is_not_found(answer):
-                return None
-            expect_status(answer, 200, read=True)
-            try:
-                return decode(answer.body, RedisKey)
-            except BadRequest as error:
-                raise BadAnswer(str(error), definite=True) from None
+        After one key gets no answer, the rest fail without being sent. The concurrent reads use an
+        event loop rather than threads, so that Ctrl-C does not wait for them.
+        """
+        done: list[tuple[bytes, RedisKey | DynamoError | None]] = []
+        left = iter(keys)
+        is_silent = False
 
-        return self._each(read, keys)
+        async def work(client: DumpClient) -> None:
+            nonlocal is_silent
+            for key in left:
+                try:
+                    if is_silent:
+                        raise Unreachable(_NOT_SENT)
+                    done.append((key, await self._read(client, key)))
+                except DynamoError as error:
+                    is_silent |= isinstance(error, Unreachable | Lost | DeadlineExceeded)
+                    done.append((key, error))
+
+        async def run() -> None:
+            async with DumpClient(self.client.urls) as client:
+                await asyncio.gather(*(work(client) for _ in range(KEYS_AT_ONCE)))
+
+        asyncio.run(run())
+        return done
+
+    async def _read(self, client: DumpClient, key: bytes) -> RedisKey | None:
+        path = key_path(Key(*self.bucket, key), "redis")
+        request = ClientRequest(method="GET", path=path, options=[("sloppy_quorum", False)])
+        if is_not_found(answer := await client.send_request(request)):
+            return None
+        expect_status(answer, 200, read=True)
+        try:
+            return decode(answer.body, RedisKey)
+        except BadRequest as error:
+            raise BadAnswer(str(error), definite=True) from None
 
     def store_redis_keys(
         self, keys: Sequence[bytes], given: Callable[[bytes], RedisWrite], w: Quorum | None
@@ -98,30 +102,25 @@ class TransferClient:
         `given` is called just before a key is sent, so that a delay does not extend its TTL.
         """
         done: list[tuple[bytes, bool | DynamoError]] = []
-
-        async def run() -> None:
-            async with self.new_client() as client:
-                for page in _pages((key, encode(given(key))) for key in keys):
-                    try:
-                        done.extend(await self._store(client, page, w))
-                    except DynamoError as error:  # each further page would fail too
-                        done.extend((key, error) for key, _ in page)
-                        unsent = error if error.definite else Unreachable(_NOT_SENT)
-                        done.extend((key, unsent) for key in keys[len(done) :])
-                        return
-
-        asyncio.run(run())
+        for page in _pages((key, encode(given(key))) for key in keys):
+            try:
+                done.extend(self._store(page, w))
+            except DynamoError as error:  # each further page would fail too
+                done.extend((key, error) for key, _ in page)
+                unsent = error if error.definite else Unreachable(_NOT_SENT)
+                done.extend((key, unsent) for key in keys[len(done) :])
+                break
         return done
 
-    async def _store(
-        self, client: DumpClient, page: list[tuple[bytes, Raw]], w: Quorum | None
+    def _store(
+        self, page: list[tuple[bytes, Raw]], w: Quorum | None
     ) -> list[tuple[bytes, bool | DynamoError]]:
         path = f"{bucket_path(self.bucket)}/redis"
         options = [("w", w), ("dw", w)]
         request = ClientRequest(
             method="POST", path=path, options=options, body=encode(RedisWriteBatch(page))
         )
-        answer = await client.send_request(request)
+        answer = run_blocking(self.client.send_request(request))
         expect_status(answer, 200, read=False)
         try:
             results = msgspec.json.decode(answer.body, type=BulkResponseBody).results
@@ -136,35 +135,6 @@ class TransferClient:
             ]
         except (msgspec.DecodeError, ValueError) as error:
             raise BadAnswer(f"invalid response: expected one result per key: {error}") from None
-
-    def _path_of(self, key: bytes) -> str:
-        return key_path(Key(*self.bucket, key), "redis")
-
-    def _each(
-        self, ask: Callable[[DumpClient, bytes], Awaitable[_Done]], keys: Sequence[bytes]
-    ) -> list[tuple[bytes, _Done | DynamoError]]:
-        """Call `ask` for each key. After one gets no answer, the rest fail without being sent."""
-        done: list[tuple[bytes, _Done | DynamoError]] = []
-        left = iter(keys)
-        is_silent = False
-
-        async def work(client: DumpClient) -> None:
-            nonlocal is_silent
-            for key in left:
-                try:
-                    if is_silent:
-                        raise Unreachable(_NOT_SENT)
-                    done.append((key, await ask(client, key)))
-                except DynamoError as error:
-                    is_silent |= isinstance(error, Unreachable | Lost | DeadlineExceeded)
-                    done.append((key, error))
-
-        async def run() -> None:
-            async with self.new_client() as client:
-                await asyncio.gather(*(work(client) for _ in range(KEYS_AT_ONCE)))
-
-        asyncio.run(run())
-        return done
 
 
 def _pages(writes: Iterable[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, Raw]]]:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import click
 
-from dynamo.client.sync_client import SyncBucketClient, SyncClient
+from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Found
 from dynamo.commands.printing import escape_unprintable
 from dynamo.commands.progress import ProgressLine
@@ -24,6 +24,7 @@ from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import KEY_BYTES_MAX
 from dynamo.core.reports.wording import pluralize
+from dynamo.features.dumps.commands.dump_requests import BlockingDumpClient
 from dynamo.features.dumps.commands.transfer import redis_values
 from dynamo.features.dumps.commands.transfer.collection_spool import SpooledCollection
 from dynamo.features.dumps.commands.transfer.exporting import (
@@ -338,9 +339,8 @@ def _has_keys(bucket: SyncBucketClient) -> bool:
 def import_from_redis(
     text: str,
     database: str | None,
-    client: SyncClient,
-    urls: list[str],
-    importer: Callable[[SyncBucketClient, TransferClient], Importer],
+    client: BlockingDumpClient,
+    importer: Callable[[TransferClient], Importer],
     *,
     is_dry: bool,
     skips_unfit: bool,
@@ -361,7 +361,7 @@ def import_from_redis(
             "with --from, BUCKET must be a database number from 0 to 15, and the URL must specify"
             " the source database"
         )
-    limits = TransferClient(urls, DATABASES[0]).read_limits()
+    limits = TransferClient(client, names[0], REDIS_TYPE).read_limits()
     if not limits.is_redis_database:
         raise click.ClickException(
             "this cluster cannot store Redis keys, because it has a user-defined bucket type named"
@@ -377,9 +377,8 @@ def import_from_redis(
             _warn_of_empty_database(source, url.database)
         for number in sizes:
             if (name := database or str(number)) in names:
-                bucket = client.bucket(name, bucket_type=REDIS_TYPE)
-                requests = TransferClient(urls, DATABASES[int(name)])
-                targets[number] = TargetDatabase(name, bucket, importer(bucket, requests))
+                requests = TransferClient(client, name, REDIS_TYPE)
+                targets[number] = TargetDatabase(name, requests.objects, importer(requests))
         if not merges:
             _require_empty_destination(targets.values(), is_dry=is_dry)
         migration = RedisMigration(source, sizes, targets, limits, retry_s)
