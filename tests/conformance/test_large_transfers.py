@@ -205,7 +205,7 @@ async def test_rate_covers_copying_verifying_and_chunks(tmp_path, monkeypatch):
 async def test_progress_is_shown_within_a_large_collection(tmp_path, monkeypatch):
     monkeypatch.setattr(ImportPacer, "wait_to_send", lambda _, keys: None)
     clock = SimpleNamespace(monotonic=itertools.count(step=10).__next__)
-    monkeypatch.setattr("dynamo.features.dumps.commands.dump_requests.time", clock)
+    monkeypatch.setattr("dynamo.commands.progress.time", clock)
     async with both(tmp_path) as at:
         await at.old.ask("SADD", "s\x1b", *NAMES)
         done = await at.imports("--rate", "8")

@@ -259,7 +259,7 @@ async def test_import_with_rate_paces_small_pages(at, file, monkeypatch):
 
 async def test_slow_import_from_pipe_shows_progress(at, monkeypatch):
     clock = SimpleNamespace(monotonic=itertools.count(step=10).__next__)
-    monkeypatch.setattr("dynamo.features.dumps.commands.dump_requests.time", clock)
+    monkeypatch.setattr("dynamo.commands.progress.time", clock)
     reading, writing = os.pipe()
     os.write(writing, b"key,value\na,1\nb,2\n")
     os.close(writing)
