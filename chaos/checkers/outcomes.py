@@ -65,6 +65,7 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
 
     Attributes:
         rule: the rule's name, e.g. `no acknowledged write is lost`.
+        statement: the wording that reports show; by default, the name.
         trial: the trial's name; "" for the run as a whole.
         checked: how many cases were checked; `subject` is their noun, such as `read`.
         breaches: the violations, clearest first. A rule that compares one of its `numbers` with a
@@ -73,10 +74,10 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
         remark: further information, in words.
         evidence: indexes of a few operations that show it.
         is_safety: a violation counts even if the faults or the load deviated from the plan.
-        exported_as: see `Rule`.
     """
 
     rule: str
+    statement: str = ""
     verdict: Verdict
     trial: str = ""
     checked: int = 0
@@ -87,7 +88,9 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
     remark: str = ""
     evidence: tuple[int, ...] = ()
     is_safety: bool = False
-    exported_as: str = ""
+
+    def __post_init__(self) -> None:
+        msgspec.structs.force_setattr(self, "statement", self.statement or self.rule)
 
 
 class Rule(NamedTuple):
@@ -95,15 +98,15 @@ class Rule(NamedTuple):
 
     A rule that examined no subject never passes: it is SKIPPED, or INVALID with `needs_cases`.
 
-    `name` states exactly what is checked. Programs identify a rule by its name in JSON and JUnit
-    files, so a rule that is reworded keeps its released name there, as `exported_as`.
+    `name` is the rule's ID in JSON and JUnit files, so it never changes. If it omits a limit or a
+    condition, `statement` says exactly what is checked, and reports show that instead.
     """
 
     name: str
     subject: str = ""
     is_safety: bool = False
     needs_cases: bool = False
-    exported_as: str = ""
+    statement: str = ""
 
     def judge(
         self,
@@ -132,6 +135,7 @@ class Rule(NamedTuple):
         evidence = dict.fromkeys(index for breach in found for index in breach.operations)
         return RuleOutcome(
             rule=self.name,
+            statement=self.statement,
             verdict=verdict,
             trial=trial.name if trial else "",
             checked=checked,
@@ -142,7 +146,6 @@ class Rule(NamedTuple):
             remark=remark,
             evidence=tuple(evidence)[:EVIDENCE_MAX],
             is_safety=self.is_safety,
-            exported_as=self.exported_as,
         )
 
 

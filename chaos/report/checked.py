@@ -54,7 +54,7 @@ def _size(history: History) -> str:
 
 def _show_rule(console: Console, outcome: RuleOutcome) -> None:
     sign, _, colour = _SIGNS[outcome.verdict]
-    console.print(Text(sign, style=colour).append(f" {outcome.rule}", style="not dim"))
+    console.print(Text(sign, style=colour).append(f" {outcome.statement}", style="not dim"))
     for line in Text(make_printable(describe_outcome(outcome)), style="dim").wrap(
         console, console.width - 2
     ):

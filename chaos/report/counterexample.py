@@ -75,8 +75,8 @@ def find_counterexamples(recording: Recording, judgement: RunJudgement) -> list[
             for breach in outcome.breaches
             if breach.place or breach.operations or breach.read
         ]
-        if breaches and outcome.trial in trials and outcome.rule not in found:
-            found[outcome.rule] = _Case(trials[outcome.trial], breaches).told(outcome)
+        if breaches and outcome.trial in trials and outcome.statement not in found:
+            found[outcome.statement] = _Case(trials[outcome.trial], breaches).told(outcome)
     return list(found.values())
 
 
@@ -122,7 +122,7 @@ class _Case:
             "all violations": self._all_cases(),
         }
         return Counterexample(
-            rule=outcome.rule,
+            rule=outcome.statement,
             trial=self.trial.name,
             description=self.breach.description,
             facts={name: text for name, text in facts.items() if text},

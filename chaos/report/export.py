@@ -21,7 +21,6 @@ def encode_summary(judgement: RunJudgement) -> bytes:
     encoded["observed"] = describe_findings(found)
     rules = (*encoded["rules"], *encoded["skipped_rules"])
     for fields, outcome in zip(rules, (*found.rules, *found.skipped_rules), strict=True):
-        fields.update(rule=fields.pop("exported_as") or outcome.rule, statement=outcome.rule)
         fields["said"] = describe_outcome(outcome)
         if outcome.verdict is Verdict.FAIL and not outcome.breaches:  # a number beyond its limit
             fields["breaches"] = [{"said": fields["said"]}]
@@ -88,12 +87,9 @@ def _is_failure(case: RuleOutcome, judgement: RunJudgement) -> bool:
 def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: RunJudgement) -> None:
     place = ".".join(part for part in ("chaos", judgement.experiment, case.trial) if part)
     element = ElementTree.SubElement(
-        suite,
-        "testcase",
-        classname=make_printable(place),
-        name=make_printable(case.exported_as or case.rule),
+        suite, "testcase", classname=make_printable(place), name=make_printable(case.rule)
     )
-    statement = f"{case.rule}: " if case.exported_as else ""
+    statement = "" if case.statement == case.rule else f"{case.statement}: "
     message = make_printable(statement + describe_outcome(case))
     if _is_skipped(case, judgement):
         ElementTree.SubElement(element, "skipped", message=message)

@@ -27,9 +27,10 @@ class RuleSummary:
 
 def summarize_rules(outcomes: Sequence[RuleOutcome]) -> tuple[RuleSummary, ...]:
     """One summary for each rule, ordered by verdict: FAIL, INVALID, PASS."""
-    names = dict.fromkeys(outcome.rule for outcome in outcomes)
+    names = dict.fromkeys(outcome.statement for outcome in outcomes)
     grouped = [
-        _rule(name, [outcome for outcome in outcomes if outcome.rule == name]) for name in names
+        _rule(name, [outcome for outcome in outcomes if outcome.statement == name])
+        for name in names
     ]
     return tuple(sorted(grouped, key=lambda rule: _ORDER.index(rule.verdict)))
 

@@ -240,8 +240,8 @@ def _explain_rule(rule: RuleSummary) -> Iterator[RenderableType]:
 
 
 def _skipped_rule_names(found: Findings) -> set[str]:
-    checked = {outcome.rule for outcome in found.rules}
-    return {outcome.rule for outcome in found.skipped_rules} - checked
+    checked = {outcome.statement for outcome in found.rules}
+    return {outcome.statement for outcome in found.skipped_rules} - checked
 
 
 def _summary_row(found: Findings) -> tuple[Text, Text]:

@@ -35,7 +35,7 @@ def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     decisive = [
         outcome for outcome in outcomes_deciding_verdict(rules) if outcome.verdict is verdict
     ]
-    quoted = list(dict.fromkeys(f"“{outcome.rule}”" for outcome in decisive))
+    quoted = list(dict.fromkeys(f"“{outcome.statement}”" for outcome in decisive))
     names = join_words(quoted)
     if not names:
         return MEANINGS[verdict]

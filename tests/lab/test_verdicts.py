@@ -58,7 +58,7 @@ def run(
     summary = next(out.glob("*/summary.json"), None)
     assert summary is not None, f"the run ended without a verdict: {done.stderr}"
     rules = json.loads(summary.read_text())["findings"]["rules"]
-    broken = {rule["statement"]: rule["verdict"] for rule in rules if rule["verdict"] != "pass"}
+    broken = {rule["rule"]: rule["verdict"] for rule in rules if rule["verdict"] != "pass"}
     return done.returncode, broken
 
 

@@ -11,16 +11,16 @@ from chaos.checkers.support.messages import join_words, key_path
 from chaos.checkers.support.missed_writes import acknowledged_writes
 
 WRITES_ARE_ON_W_NODES: Final = Rule(
-    "every sampled acknowledged write is stored on W nodes",
+    "every acknowledged write is stored on W nodes",
     "sampled write",
     is_safety=True,
-    exported_as="every acknowledged write is stored on W nodes",
+    statement="every sampled acknowledged write is stored on W nodes",
 )
 REBALANCING_KEEPS_REPLICAS: Final = Rule(
-    "rebalancing never reduces a sampled key's replica count",
+    "rebalancing never reduces a key's replica count",
     "key",
     is_safety=True,
-    exported_as="rebalancing never reduces a key's replica count",
+    statement="rebalancing never reduces a sampled key's replica count",
 )
 
 

@@ -11,11 +11,11 @@ from chaos.checkers.support.processes import samples_by_process
 from dynamo.core.reports.wording import pluralize
 
 RULE: Final = Rule(
-    "no node crashed, hung at startup or reported an internal error",
+    "nothing crashed",
     "sample",
     is_safety=True,
     needs_cases=True,
-    exported_as="nothing crashed",
+    statement="no node crashed, hung at startup or reported an internal error",
 )
 
 _FAILURES: Final = "task_failures_total"

@@ -12,10 +12,10 @@ QUEUE: Final = "queue"
 
 JOBS_WERE_COUNTED: Final = Rule("the queue's jobs were counted", "job", is_safety=True)
 RULE: Final = Rule(
-    "no job runs twice, and no more jobs are lost than pops got no reply",
+    "no job runs twice, and a job is lost only if its pop gets no reply",
     "job",
     is_safety=True,
-    exported_as="no job runs twice, and a job is lost only if its pop gets no reply",
+    statement="no job runs twice, and no more jobs are lost than pops got no reply",
 )
 
 

@@ -13,10 +13,10 @@ from chaos.checkers.recordings.recording import Action, Operation, Trial
 from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, key_histories
 
 RULE: Final = Rule(
-    "with siblings, no acknowledged write is lost",
+    "no acknowledged write is lost",
     "acknowledged write",
     is_safety=True,
-    exported_as="no acknowledged write is lost",
+    statement="with siblings, no acknowledged write is lost",
 )
 
 _HOW_LOST: Final = {

@@ -14,10 +14,10 @@ from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, key_histories
 
 RULE: Final = Rule(
-    "with siblings, no deleted or overwritten value is resurrected",
+    "no deleted or overwritten value is resurrected",
     "overwritten value",
     is_safety=True,
-    exported_as="no deleted or overwritten value is resurrected",
+    statement="with siblings, no deleted or overwritten value is resurrected",
 )
 
 

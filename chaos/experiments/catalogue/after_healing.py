@@ -57,9 +57,11 @@ _THROTTLED: Final = {"foreground_p99_ms_min": 1.0, "foreground_p99_ms_max": 1.0}
 """Too many requests miss this latency target, so background work slows to its minimum rate."""
 
 READS_ARE_FRESH: Final = Rule(
-    f"no read is stale from {FRESH_AFTER_S:g} s after healing, although hints are pending",
+    "no read is stale after healing",
     "read",
     needs_cases=True,
+    statement=f"no read is stale from {FRESH_AFTER_S:g} s after healing, although hints"
+    " are pending",
 )
 BACKLOG_CAUSES_STALE_READS: Final = Rule(
     "without early hint delivery, the same backlog causes stale reads", "read", needs_cases=True

@@ -46,9 +46,9 @@ PATIENCE_S: Final = 1.3
 MARKED_UP_S_MAX: Final = 10.0
 
 RESUMED_NODE_IS_UP: Final = Rule(
-    f"a resumed node is marked up again within {MARKED_UP_S_MAX:g} s",
+    "a resumed node is marked up again",
     "pause",
-    exported_as="a resumed node is marked up again",
+    statement=f"a resumed node is marked up again within {MARKED_UP_S_MAX:g} s",
 )
 
 

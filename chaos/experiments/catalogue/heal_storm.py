@@ -57,16 +57,16 @@ ANSWERED_MIN: Final = 99.0
 LEFT_SHARE_MAX: Final = 0.02
 
 AVAILABLE_DURING_RECOVERY: Final = Rule(
-    f"{ANSWERED_MIN:g}% of requests succeed while the cluster recovers",
+    "clients are served while the cluster recovers",
     "request",
     needs_cases=True,
-    exported_as="clients are served while the cluster recovers",
+    statement=f"{ANSWERED_MIN:g}% of requests succeed while the cluster recovers",
 )
 HINTS_DRAIN_UNDER_LOAD: Final = Rule(
-    f"the backlog of hints shrinks by {1 - LEFT_SHARE_MAX:.0%} under load",
+    "hints are delivered under load",
     "hint",
     needs_cases=True,
-    exported_as="hints are delivered under load",
+    statement=f"the backlog of hints shrinks by {1 - LEFT_SHARE_MAX:.0%} under load",
 )
 
 

@@ -36,9 +36,9 @@ RECOVERS_S_MAX: Final = 20.0
 """How long a restarted node may take until it serves; it is about a second on an idle machine."""
 
 KILLED_NODES_RECOVER: Final = Rule(
-    f"every killed node resumes serving within {RECOVERS_S_MAX:g} s",
+    "every killed node resumes serving",
     "kill",
-    exported_as="every killed node resumes serving",
+    statement=f"every killed node resumes serving within {RECOVERS_S_MAX:g} s",
 )
 
 

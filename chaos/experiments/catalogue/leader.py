@@ -51,10 +51,10 @@ FAULTS: Final = {
     "paused": "paused",
 }
 RULED_OUT_COSTS_ARE_ZERO: Final = Rule(
-    "the costs were measured, and any that the setup rules out are zero",
+    "the costs were measured, and dynamo's guarantees held",
     "request",
     is_safety=True,
-    exported_as="the costs were measured, and dynamo's guarantees held",
+    statement="the costs were measured, and any that the setup rules out are zero",
 )
 
 

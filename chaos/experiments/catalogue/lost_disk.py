@@ -45,15 +45,16 @@ SHARE_MAX: Final = 0.1
 
 REPAIRED_ONLY_BY_ANTI_ENTROPY: Final = Rule("replicas were repaired only by anti-entropy", "sample")
 REPAIR_COPIES_ARE_BOUNDED: Final = Rule(
-    f"repair makes at most {MOVED_MAX:g} copies per differing key",
+    "the number of keys copied is proportional to the divergence",
     "differing key",
     needs_cases=True,
-    exported_as="the number of keys copied is proportional to the divergence",
+    statement=f"repair makes at most {MOVED_MAX:g} copies per differing key",
 )
 REPAIR_BYTES_ARE_BOUNDED: Final = Rule(
-    f"repair sends at most {MOVED_MAX:g}x the differing data plus {SHARE_MAX:.0%} of the node's",
+    "the number of bytes sent is proportional to the divergence",
     "differing key",
-    exported_as="the number of bytes sent is proportional to the divergence",
+    statement=f"repair sends at most {MOVED_MAX:g}x the differing data plus"
+    f" {SHARE_MAX:.0%} of the node's",
 )
 
 

@@ -44,9 +44,10 @@ CHANGES_A_MINUTE_MAX: Final = 12.0
 every heartbeat. A busy machine causes an occasional false suspicion, which is two changes."""
 
 PEER_STATUS_IS_STABLE: Final = Rule(
-    f"a detected partition causes at most {CHANGES_A_MINUTE_MAX:g} status changes per node-minute",
+    "failure detection is stable throughout the partition",
     "node",
-    exported_as="failure detection is stable throughout the partition",
+    statement=f"a detected partition causes at most {CHANGES_A_MINUTE_MAX:g} status"
+    " changes per node-minute",
 )
 
 

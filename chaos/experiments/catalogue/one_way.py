@@ -38,10 +38,10 @@ LOST: Final = {
 }
 
 NO_WRITE_IS_STORED_TWICE: Final = Rule(
-    "no replica stores the same write twice",
+    "no write took effect twice",
     "stored value",
     is_safety=True,
-    exported_as="no write took effect twice",
+    statement="no replica stores the same write twice",
 )
 
 

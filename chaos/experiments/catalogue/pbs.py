@@ -64,9 +64,10 @@ TRIALS: Final = 2_000
 """Simulated runs for each pair of a write path and a read path."""
 
 STALENESS_MATCHES_PREDICTION: Final = Rule(
-    f"staleness is within {APART_MAX:g} percentage points of the prediction from the link delays",
+    "staleness matches the prediction from the link delays",
     "point",
-    exported_as="staleness matches the prediction from the link delays",
+    statement=f"staleness is within {APART_MAX:g} percentage points of the prediction"
+    " from the link delays",
 )
 
 

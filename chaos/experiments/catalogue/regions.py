@@ -40,7 +40,7 @@ _LAG_SLACK_S: Final = 1.5
 """The most by which the reported lag may exceed the outage. A larger lag would excuse any loss."""
 
 RUNNING_REGIONS_ARE_AVAILABLE: Final = Rule(
-    "no request to a running region fails", "request", exported_as="no request fails"
+    "no request fails", "request", statement="no request to a running region fails"
 )
 LOSS_IS_WITHIN_LAG: Final = Rule(
     "writes lost with a region fall within its replication lag",

@@ -23,9 +23,9 @@ RATE_HZ: Final = 25.0
 """Additions per second to each set, across all five clients."""
 
 LWW_LOSES_ADDITIONS: Final = Rule(
-    "with sloppy quorums, last write wins loses acknowledged additions",
+    "last write wins loses acknowledged additions",
     "set",
-    exported_as="last write wins loses acknowledged additions",
+    statement="with sloppy quorums, last write wins loses acknowledged additions",
 )
 
 

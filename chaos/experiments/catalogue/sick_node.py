@@ -35,14 +35,16 @@ LOAD: Final = (
 )
 
 AVAILABLE_WITH_SLOW_NODE: Final = Rule(
-    f"{ANSWERED_PERCENT_MIN:g}% of requests succeed after a node has been slow for {NOTICED_S:g} s",
+    "requests succeed while a node is degraded",
     "request",
-    exported_as="requests succeed while a node is degraded",
+    statement=f"{ANSWERED_PERCENT_MIN:g}% of requests succeed after a node has been slow"
+    f" for {NOTICED_S:g} s",
 )
 TAIL_LATENCY_IS_BOUNDED: Final = Rule(
-    f"after {NOTICED_S:g} s, the p99 latency is at most {P99_FACTOR_MAX}x that with a dead node",
+    "requests are about as fast as with a dead node",
     "request",
-    exported_as="requests are about as fast as with a dead node",
+    statement=f"after {NOTICED_S:g} s, the p99 latency is at most {P99_FACTOR_MAX}x that"
+    " with a dead node",
 )
 
 
@@ -86,9 +88,7 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
 
 
 def _for_protocol(rule: Rule, protocol: str) -> Rule:
-    return rule._replace(
-        name=f"{rule.name} ({protocol})", exported_as=f"{protocol} {rule.exported_as}"
-    )
+    return rule._replace(name=f"{protocol} {rule.name}", statement=f"{rule.statement} ({protocol})")
 
 
 def _requests(trial: Trial, mode: ConsistencyMode) -> list[Operation]:

@@ -49,22 +49,20 @@ NO_GRACE = "no-grace"
 WITHOUT_SIBLINGS: Final = SLOPPY_LWW
 
 _TARGET: Final = f"{ON_TIME_PERCENT_MIN}% of requests succeed within {LIMIT_MS} ms"
-_EXCLUSION: Final = "excluding writes in flight when a fault begins"
 _COVERED_TARGET: Final = f"{ON_TIME_PERCENT_MIN}% of covered requests succeed within {LIMIT_MS} ms"
 
 MEETS_SLA: Final = Rule(
-    f"in the bucket with siblings, {_COVERED_TARGET}",
+    "the SLA is met with siblings",
     "request",
     needs_cases=True,
-    exported_as=f"in the bucket with siblings, {_TARGET} ({_EXCLUSION})",
+    statement=f"in the bucket with siblings, {_COVERED_TARGET}",
 )
 MEETS_SLA_AFTER_GRACE: Final = Rule(
-    f"in the last-write-wins bucket, {_COVERED_TARGET}, plus the {GRACE_S:g} s grace period"
-    " if cut off from most of their primaries",
+    "the SLA is met with last write wins",
     "request",
     needs_cases=True,
-    exported_as=f"in the last-write-wins bucket, {_TARGET}, plus the {GRACE_S:g} s grace period if"
-    f" cut off from most of their primaries ({_EXCLUSION})",
+    statement=f"in the last-write-wins bucket, {_COVERED_TARGET}, plus the {GRACE_S:g} s"
+    " grace period if cut off from most of their primaries",
 )
 READS_ARE_CURRENT: Final = Rule(
     "with the grace period, a bucket without siblings has no stale read before the partition",

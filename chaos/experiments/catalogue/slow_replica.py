@@ -54,15 +54,16 @@ FULL_QUORUM_WAITS: Final = Rule(
     "a request for all three primaries waits for the slow one", "answer", needs_cases=True
 )
 SMALLER_QUORUM_DOES_NOT_WAIT: Final = Rule(
-    "the median request for fewer primaries does not wait for the slow one",
+    "a request for fewer primaries does not wait for the slow one",
     "median",
-    exported_as="a request for fewer primaries does not wait for the slow one",
+    statement="the median request for fewer primaries does not wait for the slow one",
 )
 SLOW_NODE_IS_NOT_SUSPECTED: Final = Rule(
-    f"a slow node is not suspected, and at most {HINTED_SHARE_MAX:.0%} of writes leave a hint",
+    "a slow node is not suspected",
     "sample",
     needs_cases=True,
-    exported_as="a slow node is not suspected",
+    statement=f"a slow node is not suspected, and at most {HINTED_SHARE_MAX:.0%} of"
+    " writes leave a hint",
 )
 
 _ROLES: Final = ("slow node is a primary", "not a primary", "coordinator")

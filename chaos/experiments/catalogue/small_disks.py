@@ -50,9 +50,9 @@ RECOVERED_S: Final = "from the heal until the space was free"
 EVICTED: Final = "keys evicted"
 
 LARGE_WRITES_FIT: Final = Rule(
-    "no large write is rejected for lack of space",
+    "no write is rejected for lack of space",
     "large write",
-    exported_as="no write is rejected for lack of space",
+    statement="no large write is rejected for lack of space",
 )
 DISK_SPACE_IS_RECLAIMED: Final = Rule("disk space is reclaimed automatically", "trial")
 

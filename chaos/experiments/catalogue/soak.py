@@ -39,10 +39,10 @@ WELL_S: Final = 2.0
 
 WELL_PERCENT: Final = 95.0
 AVAILABLE_AFTER_HEALING: Final = Rule(
-    f"{WELL_PERCENT:g}% of requests succeed again after all faults are healed",
+    "requests succeed again after all faults are healed",
     "request",
     needs_cases=True,
-    exported_as="requests succeed again after all faults are healed",
+    statement=f"{WELL_PERCENT:g}% of requests succeed again after all faults are healed",
 )
 
 CREW: Final = clients_for_sides({"all": NODES})

@@ -28,9 +28,9 @@ ANSWERED_PERCENT_MIN: Final = 99.0
 OUTAGE_S_MAX: Final = 1.0
 
 RUNNING_NODES_ARE_AVAILABLE: Final = Rule(
-    "each running node serves 99% of calls once the fault is detected",
+    "each node serves 99% of calls once the fault is detected",
     "call",
-    exported_as="each node serves 99% of calls once the fault is detected",
+    statement="each running node serves 99% of calls once the fault is detected",
 )
 KEY_RECOVERS_AFTER_KILL: Final = Rule(
     "the key is available again within a second of the kill", "call"

@@ -43,15 +43,15 @@ ERRORS_ARE_EXPLAINED: Final = Rule(
     "every request ends with a result or an explained error", "request"
 )
 NODES_RECONNECT: Final = Rule(
-    f"nodes reconnect, and {ANSWERED_MIN:g}% of requests succeed after the faults",
+    "connections recover",
     "later request",
     needs_cases=True,
-    exported_as="connections recover",
+    statement=f"nodes reconnect, and {ANSWERED_MIN:g}% of requests succeed after the faults",
 )
 BROKEN_CONNECTIONS_ARE_CLOSED: Final = Rule(
-    f"the faults leave at most {FILES_MORE_MAX} more files open on each node",
+    "nodes close broken connections",
     "node",
-    exported_as="nodes close broken connections",
+    statement=f"the faults leave at most {FILES_MORE_MAX} more files open on each node",
 )
 
 _BYTES: Final = (1, 10, 60, 200, 600, 2000, 6000)

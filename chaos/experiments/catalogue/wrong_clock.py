@@ -42,10 +42,10 @@ GROUPS: Final = 3
 """The keys are written in this many groups, so that a key's two writes are under a second apart."""
 
 SLOW_CLOCK_WRITE_SUPERSEDES: Final = Rule(
-    "a write through a slow clock supersedes a value that every primary had",
+    "a write supersedes the values its node has seen, regardless of clock skew",
     "write",
     needs_cases=True,
-    exported_as="a write supersedes the values its node has seen, regardless of clock skew",
+    statement="a write through a slow clock supersedes a value that every primary had",
 )
 SKEWED_NODE_IS_NOT_SUSPECTED: Final = Rule(
     "clock skew does not cause a node to be suspected", "sample", needs_cases=True

@@ -19,10 +19,10 @@ REBALANCING_COMPLETES: Final = Rule(
     "rebalancing completes, and every serving node holds keys", "node"
 )
 EVERY_REQUEST_SUCCEEDS: Final = Rule(
-    "every request succeeds once the membership change, or else the fault, has begun",
+    "every request succeeds",
     "request",
     needs_cases=True,
-    exported_as="every request succeeds",
+    statement="every request succeeds once the membership change, or else the fault, has begun",
 )
 
 

@@ -30,18 +30,18 @@ DELETED_VALUES_STAY_DELETED: Final = Rule(
     "a deleted value is never read again", "read", is_safety=True, needs_cases=True
 )
 READS_MATCH_PRIMARIES: Final = Rule(
-    "after the deletes, every node returns the values that the primaries hold",
+    "every node returns the writes that followed a delete",
     "read",
     needs_cases=True,
-    exported_as="every node returns the writes that followed a delete",
+    statement="after the deletes, every node returns the values that the primaries hold",
 )
 COLLECTION_WAITS_FOR_PRIMARIES: Final = Rule(
     "no tombstone is collected while a primary is down", "tombstone", needs_cases=True
 )
 TOMBSTONES_ARE_COLLECTED: Final = Rule(
-    "all tombstones of deleted keys are eventually collected",
+    "all tombstones are eventually collected",
     "delete",
-    exported_as="all tombstones are eventually collected",
+    statement="all tombstones of deleted keys are eventually collected",
 )
 
 

@@ -127,7 +127,7 @@ def measure(testbed: Testbed) -> Results:
     rules = outcomes_deciding_verdict(judge_run(experiment, recording).findings.rules)
     violated, unverified = (
         [
-            f"{outcome.rule} ({outcome.trial or 'all trials'})"
+            f"{outcome.statement} ({outcome.trial or 'all trials'})"
             for outcome in rules
             if outcome.verdict is verdict
         ]

@@ -78,7 +78,7 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
             tables=(*findings.tables, *tables),
             impact=impact,
         ),
-        headline_rules=tuple(outcome.rule for outcome in headlines),
+        headline_rules=tuple(outcome.statement for outcome in headlines),
         summary=experiment.adjust_summary(summary, recording),
         caveat=" ".join(_describe_caveats(experiment, recording)),
         is_brief=experiment.is_brief,

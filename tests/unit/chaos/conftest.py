@@ -33,7 +33,11 @@ def verify_violates_markers(request):
     for name in names:
         rule = find_rules()[name]
         if isinstance(rule, Rule):  # an experiment may append a qualifier to the name
-            verdicts = {one.verdict for one, _ in judged if one.rule.startswith(rule.name)}
+            verdicts = {
+                one.verdict
+                for one, _ in judged
+                if one.statement.startswith(rule.statement or rule.name)
+            }
         else:
             verdicts = {one.verdict for one, caller in judged if caller is rule.__code__}
         expected = Verdict.INVALID if name in PRECONDITIONS else Verdict.FAIL

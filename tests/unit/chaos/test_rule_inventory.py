@@ -1,5 +1,9 @@
 """Every rule of the lab can fail, and none passes without examining something."""
 
+import re
+from pathlib import Path
+
+import chaos
 from chaos.checkers.outcomes import Rule, Verdict, verdict_of_run
 from tests.unit.chaos.rule_inventory import PRECONDITIONS, find_marked_rules, find_rules
 
@@ -14,6 +18,12 @@ def test_no_rule_passes_without_examining_a_subject():
         if isinstance(rule, Rule):
             assert rule.subject, name
             assert rule.judge(None, 0).verdict is not Verdict.PASS, name
+
+
+def test_no_rule_id_depends_on_a_tunable_limit():
+    for path in Path(chaos.__file__).parent.rglob("*.py"):
+        source = path.read_text(encoding="utf-8")
+        assert not re.search(r'\bRule\(\s*f"', source), f"{path}: put the limit in `statement`"
 
 
 def test_skipped_rule_does_not_affect_the_run():

@@ -101,7 +101,7 @@ def test_damaged_value_is_listed_before_lost_write():
     findings = Findings(rules=check_standard_rules(recording.trials[0]))
     first, *others = find_counterexamples(recording, replace(judgement, findings=findings))
     assert first.rule == integrity.RULE.name
-    assert lost_writes.RULE.name in {one.rule for one in others}
+    assert lost_writes.RULE.statement in {one.rule for one in others}
     assert "Active: kill of n2" in first.facts["faults at the earlier write"]
 
 

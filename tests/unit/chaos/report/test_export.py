@@ -130,11 +130,11 @@ def test_summary_reports_exceeded_limit_as_one_violation():
     assert (rule["breached"], rule["breaches"]) == (1, [{"said": rule["said"]}])
 
 
-def test_reworded_rule_keeps_its_released_name() -> None:
-    judgement = judged(Verdict.PASS, Rule("exact", "read", exported_as="released").judge(None, 1))
+def test_rule_is_identified_by_its_id_and_described_by_its_statement() -> None:
+    judgement = judged(Verdict.PASS, Rule("stable", "read", statement="exact").judge(None, 1))
     [rule] = json.loads(encode_summary(judgement))["findings"]["rules"]
-    assert (rule["rule"], rule["statement"]) == ("released", "exact")
-    assert "exact" in suite_of(judgement).findtext("testcase[@name='released']/system-out")
+    assert (rule["rule"], rule["statement"]) == ("stable", "exact")
+    assert "exact" in suite_of(judgement).findtext("testcase[@name='stable']/system-out")
 
 
 def test_rule_that_examined_nothing_is_exported_as_skipped() -> None:
