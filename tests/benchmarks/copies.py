@@ -9,10 +9,6 @@ time of all nodes for a key, with their work at rest and the start of a node, un
 in LMDB; and the most memory that one node had allocated (Linux).
 
 With `--rate`, clients read and write meanwhile, as in `move.py`. Their CPU time is included then.
-
-During the manual's rebuild of 10 kB values (release 0.11.0 on a 2 GHz Xeon), clients sent 200
-requests per second, and their median latency rose from 3.2 ms to 6.8 ms. Their p99 was 77 ms before
-the rebuild and 52 ms during it.
 """
 
 import argparse

@@ -14,10 +14,6 @@ busy*
     50 ms. In busy-frozen, a node without clients freezes as the load begins.
 overload
     An overload is spread over 10,000 buckets. It should be rejected promptly, with bounded memory.
-
-In the manual's runs (a development version of 0.11.0 on a 2 GHz Xeon), the light client's median
-and p99 beside 12 bulk writers were 73 and 172 ms if both used one bucket, 92 and 245 ms through
-HAProxy, and 80 and 293 ms with a node down. None of its requests failed.
 """
 
 import argparse

@@ -5,12 +5,6 @@
 Each node receives a burst of 32 requests, half of which are reads. The counts are the same on every
 machine. They cover only the burst and its read repair, so they include little background work.
 Efficiency is the first cluster's function calls per request divided by each cluster's.
-
-The efficiencies published with release 0.11.0:
-
-    Machines        3    6   12   24   50  100
-    Round robin  100%  74%  62%  54%  50%  46%
-    Primary      100%  91%  80%  65%  70%  76%
 """
 
 import argparse

@@ -11,11 +11,6 @@ syncs it, as often as a node does. Its tail is the floor for the latency of writ
 
 With `--timeline`, the nodes record their pauses (`traced_node.py`), which slows them a little.
 With `--against`, runs of another build alternate with those of this one.
-
-The tail varies widely: in three 20 s runs at 60%, p99.9 ranged from 50 to 277 ms. It rises sharply
-between 30% and 60%, where CPU usage levels off. Beyond that point, throughput rises only because
-requests wait and form larger batches. The slowest requests appear to wait for a core or, less
-often, for a log sync (`--timeline`; release 0.8.0 on an AMD EPYC).
 """
 
 import argparse
