@@ -371,10 +371,18 @@ def _anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+def _missing_files(text: str, roots: list[Path]) -> list[str]:
+    named = re.findall(r"`([\w./-]+\.py)`", text)
+    return [name for name in named if not any((root / name).exists() for root in roots)]
+
+
 def test_files_named_in_design_docs_exist() -> None:
-    named = re.findall(r"`([\w./-]+\.py)`", "".join(page.read_text() for page in DESIGN))
-    roots = [ROOT, ROOT / "dynamo", ROOT / "chaos"]
-    assert [name for name in named if not any((root / name).exists() for root in roots)] == []
+    text = "".join(page.read_text() for page in DESIGN)
+    before, features, after = re.split(
+        r"(^## Optional features$.*?)(?=^## )", text, flags=re.M | re.S
+    )
+    assert _missing_files(before + after, [ROOT, ROOT / "dynamo", ROOT / "chaos"]) == []
+    assert _missing_files(features, [ROOT / "dynamo", *ROOT.glob("dynamo/features/*/")]) == []
 
 
 def test_readme_has_one_start_command_and_one_test_command() -> None:
