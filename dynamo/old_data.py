@@ -1,7 +1,8 @@
 """The start-up step that takes the data of any older release directly to `LEVEL_MIN`.
 
     read       the stored facts, without writing to the data directory
-    check      no running member is too old, and the settings contain no dormant property
+    check      no running member is too old, the settings contain no dormant property, and the
+               operator has accepted the changes of behaviour with `allow_conversion`
     lock       write the new format number, so that no older release opens partly converted data
     convert    move the old hints, then store the cleared properties and the level in one commit
 
@@ -79,6 +80,7 @@ from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.membership import GossipExchange
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.wire import Wire
+from dynamo.settings.advice import refusal_to_convert
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.directory import FORMAT_VERSION, DataDirectory
@@ -147,6 +149,9 @@ async def convert_old_data(
             " node, then start the nodes. To enable them afterwards, run `dynamo bucket-type"
             " update`"
         )
+    # The startup checks see only the format, which an interrupted upgrade may have raised.
+    if not (config.allow_conversion or check.has_met_upgraded_member):
+        raise StartupError(refusal_to_convert(cluster, config))
     log.info(
         "converting the data of an older release",
         extra={"format": directory.format, "cluster_level": old.level, "to_level": LEVEL_MIN},

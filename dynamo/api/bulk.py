@@ -14,7 +14,6 @@ from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
 from dynamo.api.objects import DeleteResult, ObjectService, PutResult
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.bulk.bulk import BYTES_MAX
-from dynamo.core.cluster.levels import EXPLICIT_PERMANENCE_LEVEL
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER
 from dynamo.core.expiry.ttl import JITTERED_TTL_S_MAX, TTL_S_MAX, lifetime_errors
 from dynamo.core.ids import Bucket, Key, encode_bucket
@@ -45,21 +44,17 @@ class ObjectPut(NamedTuple):
     is_sent_back: bool = False
     keep: Keep | None = None
 
-    def own_options(
-        self, options: RequestOptions, properties: Properties, level: int
-    ) -> RequestOptions:
+    def own_options(self, options: RequestOptions) -> RequestOptions:
         """The request's options with this write's TTL and kept attributes.
 
         An entry that is sent back keeps its expiry, so the bucket's jitter does not apply to it.
 
         Raises:
-            BadRequest: the TTL is invalid or ambiguous.
+            BadRequest: the TTL is invalid, or contradicts the request's.
         """
         if self.keep is not None:
             options = structs.replace(options, keep=self.keep)
         if self.ttl_s is None:
-            if self.is_sent_back and options.ttl_s is None and level < EXPLICIT_PERMANENCE_LEVEL:
-                _require_no_default_ttl(properties)
             return options
         if self.is_sent_back and self.ttl_s == 0 and options.ttl_s:
             raise BadRequest(
@@ -72,15 +67,6 @@ class ObjectPut(NamedTuple):
         if self.is_sent_back and options.ttl_jitter is None:
             return structs.replace(options, ttl_s=self.ttl_s, ttl_jitter=0)
         return structs.replace(options, ttl_s=self.ttl_s)
-
-
-def _require_no_default_ttl(properties: Properties) -> None:
-    if properties.default_lifetime.ttl_s:
-        raise BadRequest(
-            "the entry has no ttl_s, which is ambiguous until `dynamo cluster upgrade` has run,"
-            " because release 0.13.0 omits it for a permanent value: add ttl_s (0 for no expiry),"
-            " or remove modified_at_ms to apply the bucket's default TTL"
-        )
 
 
 class ObjectDelete(NamedTuple):
@@ -168,7 +154,7 @@ class BulkRequests:
 
         def put(at: int, left_s: float) -> Work[PutResult]:
             name, value, context, *_ = puts[at]
-            own = puts[at].own_options(options, properties, self._objects.level)
+            own = puts[at].own_options(options)
             return self._objects.put(Key(*bucket, name), value, context, own, RequestScope(left_s))
 
         names = [object_put.key for object_put in puts]

@@ -2,28 +2,12 @@
 
 from dynamo.api.quorum_advice import Access, weaker_quorums
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.cluster.levels import CAUSAL_DEFAULT_LEVEL, MACHINE_DEFAULT_LEVEL, UpgradeStatus
+from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.rebalancing.quorum_unit import changeover_warnings
 from dynamo.errors import BadRequest, DeadlineExceeded, QuorumError, QuorumTooLarge
 from dynamo.node.node import Node
 
 _NAMED_LINKS_MAX = 3
-
-_UPGRADE_WARNINGS = (
-    "buckets without a type, on which allow_mult was never set, will keep concurrent writes as"
-    " siblings instead of showing only the newest. Existing data reads as before, except that"
-    " siblings from an earlier allow_mult=true are shown again. After"
-    " concurrent updates or a network partition, a read can return status 300 with all values;"
-    " applications must then merge them, and write the result with the context of that read.",
-    "in those buckets, a write without a context will first read the key's version. For a cache,"
-    " or any bucket in which the newest write should win, first run: dynamo bucket update BUCKET"
-    " '{\"last_write_wins\": true}'",
-    "in a bucket that is replicated between regions, conditional writes will be rejected, except in"
-    " the region that decides them. If you use them, first repeat `dynamo region share` with"
-    " --claims REGION in every region, ending with REGION, or with --claims each to allow a winner"
-    " in each region.",
-)
 
 
 class ClusterService:
@@ -97,10 +81,7 @@ class ClusterService:
         level_max = self._upgrade.level_max
         obstacles = await self._upgrade.upgrade_blockers() if level < level_max else {}
         named = {str(node): reason for node, reason in obstacles.items()}
-        warnings = [*_UPGRADE_WARNINGS] if level < CAUSAL_DEFAULT_LEVEL <= level_max else []
-        if level < MACHINE_DEFAULT_LEVEL <= level_max and self._view.ring.placement:
-            warnings += changeover_warnings(self._view.ring.placement)
-        return UpgradeStatus(level=level, level_max=level_max, obstacles=named, warnings=warnings)
+        return UpgradeStatus(level=level, level_max=level_max, obstacles=named, warnings=[])
 
     async def upgrade(self) -> UpgradeStatus:
         """Raise the cluster's feature level; for errors see `LevelUpgrader.raise_cluster_level`."""

@@ -255,7 +255,7 @@ class TransactionService:
         options = NO_OPTIONS
         value = Value(body=b"", content_type="", modified_at_ms=node.wall_ms(), deleted=True)
         if entry.put is not None:
-            options = entry.put.own_options(options, properties, node.view.level)
+            options = entry.put.own_options(options)
             require_plain_writes_allowed(entry.key.bucket_type, properties, options)
             value = entry.put.value
             if (size_bytes := value_bytes(value)) > (bytes_max := node.config.object_bytes_max):

@@ -178,10 +178,6 @@ def parse_get_result(
         raise
 
 
-_FOREIGN_CONTEXT = "foreign-context"
-"""A node of release 0.13.0 ignores a delete with another key's context, and gives this warning."""
-
-
 def did_key_exist(answer: HttpAnswer) -> bool:
     """Whether a delete or a touch found a value.
 
@@ -200,10 +196,7 @@ def did_key_exist(answer: HttpAnswer) -> bool:
 
 def reports_no_value(warnings: str) -> bool:
     """Whether the warnings of a successful delete say that it has not found a value to remove."""
-    if not warnings:
-        return False
-    codes = parse_warning_codes(warnings)
-    return WarningCode.NO_VALUE_FOUND in codes or _FOREIGN_CONTEXT in codes
+    return bool(warnings) and WarningCode.NO_VALUE_FOUND in parse_warning_codes(warnings)
 
 
 def is_not_found(answer: HttpAnswer) -> bool:

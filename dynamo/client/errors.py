@@ -149,7 +149,7 @@ class BucketTypeConflict(ClientError):
 
 
 class Unsupported(ClientError):
-    """The endpoint does not support ranges, or ignored the expiry, the session or `reverse`."""
+    """The endpoint does not support transactions, or ignored the expiry or the session."""
 
     def __init__(self, text: str, *, definite: bool = False, remedy: str = "") -> None:
         remedy = remedy or (

@@ -12,8 +12,8 @@ _OBJECT_CHARACTERS_MAX = 64 * 1024 * 1024
 
 
 def is_marked_partial(document: Mapping[str, object]) -> bool:
-    """Whether a listing or count may be incomplete. Nodes of release 0.13.0 use `primaries`."""
-    return bool(document.get("partial")) or document.get("primaries") == 0
+    """Whether a listing or count may be incomplete."""
+    return bool(document.get("partial"))
 
 
 def report_partial(what: str, *, is_allowed: bool) -> None:

@@ -181,7 +181,7 @@ def _keep_text(keep: object) -> str:
 
 
 def _sloppy_quorum(value: object) -> object:
-    """Validate `sloppy_quorum`, because a node of an earlier release ignores an invalid value."""
+    """Validate `sloppy_quorum`. The server accepts only "true" and "false", and not 1 and 0."""
     if isinstance(value, int):
         return bool(value)
     if str(value).lower() not in ("true", "false", "default"):

@@ -5,7 +5,6 @@ import warnings
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.client.errors import Unsupported
 from dynamo.core.buckets.property_rules import CONFLICT_POLICY
 from dynamo.core.support.warning_codes import WarningCode, split_warnings
 
@@ -15,16 +14,12 @@ UNDELETED: Final = "an older value may survive the delete"
 UNREPLACED: Final = "the write was stored, but might not replace an older value"
 """The warning for a put that has reached no primary."""
 
-KEEP_SIBLINGS: Final = (
-    "To keep them all, use a bucket with the default conflict policy, which requires feature"
-    " level 13"
-)
+KEEP_SIBLINGS: Final = "To keep them all, use a bucket with the default conflict policy"
 """The advice for a bucket that keeps only one of several concurrent writes."""
 
 _SUPPRESSED_PREFIXES: Final = (
     f"{WarningCode.IGNORED_PARAMETER}: timeout ",
     f"{WarningCode.UNKNOWN_PARAMETER}: timeout ",
-    f"{WarningCode.UNKNOWN_PARAMETER}: sloppy_condition ",  # the only behaviour of 0.13.0
     f"{WarningCode.NO_VALUE_FOUND}:",
 )
 
@@ -52,18 +47,9 @@ def warn_of_server_warnings(headers: Mapping[str, str]) -> None:
 
     A warning about `timeout` is dropped, because the client adds that parameter to every request,
     and enforces the deadline itself. A delete that has found no value reports that in its result.
-
-    Raises:
-        Unsupported: a node of release 0.13.0 has ignored `reverse`, so its results ascend.
     """
     if text := headers.get("x-dynamo-warning"):
         for warning in split_warnings(text):
-            if warning.startswith(f"{WarningCode.UNKNOWN_PARAMETER}: reverse "):
-                raise Unsupported(
-                    "the node does not support reverse",
-                    definite=True,
-                    remedy="upgrade all nodes, then run `dynamo cluster upgrade`",
-                )
             if not warning.startswith(_SUPPRESSED_PREFIXES):
                 warn_at_caller(warning)
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from dynamo.core.cluster.levels import LEVEL_MIN, STOP_ALL_NODES
+from dynamo.core.cluster.levels import describe_old_node
 from dynamo.errors import AddressUnavailable, ConfigError, DynamoError, StartupError
 from dynamo.files.private_files import require_private_key
 from dynamo.local.processes import configs_of_processes, require_enough_processes
@@ -31,6 +31,7 @@ from dynamo.storage.disk.directory import (
     FORMAT_VERSION,
     inspect_directory,
     is_in_use,
+    level_of_format,
 )
 from dynamo.storage.disk.emptying import explain_how_to_empty
 from dynamo.storage.disk.lineage import LineageFile
@@ -44,7 +45,7 @@ from dynamo.tls.names import CA_KEY_FILE
 # fmt: off
 _CHECKED_SETTINGS: Final = frozenset({
     "name", "partitions", "http_host", "http_port", "rpc_host", "rpc_port", "logins", "certs_dir",
-    "peer_tls", "allow_open_access", "allow_network_file_system",
+    "peer_tls", "allow_open_access", "allow_network_file_system", "allow_conversion",
 })
 # fmt: on
 """If one of these is invalid, checking its default instead would report imaginary problems."""
@@ -184,12 +185,11 @@ def _check_data_directory(
         if version is not None:
             LineageFile(path).read()
             read_backup(path)
-        if is_running and version is not None and version < FORMAT_VERSION:
-            raise StartupError(
-                f"the running node is below feature level {LEVEL_MIN}, which a rolling upgrade"
-                " requires; run `dynamo cluster upgrade` with version 0.13.0 first, or"
-                f" {STOP_ALL_NODES}"
-            )
+        if version is not None and version < FORMAT_VERSION:
+            if not config.allow_conversion:
+                found.problems.append(StartupError(advice.refusal_to_convert(cluster, config)))
+            if is_running:
+                raise StartupError(describe_old_node("the running node", level_of_format(version)))
     with found.collecting():
         require_privacy_possible(path)
 

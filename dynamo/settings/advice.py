@@ -6,6 +6,7 @@ from typing import Final, cast
 from dynamo.core.buckets.bucket_types import check_type_name
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import DEFAULTS, coerce_properties
+from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.errors import BadRequest
 from dynamo.settings.schema import ClusterConfig, NodeConfig, is_loopback
 
@@ -59,6 +60,38 @@ def describe_how_to_allow(setting: str) -> str:
     return (
         f"set the environment variable DYNAMO_{setting.upper()}=true, or {setting} = true under"
         " [node]"
+    )
+
+
+def refusal_to_convert(cluster: ClusterConfig, config: NodeConfig) -> str:
+    """Why data below `LEVEL_MIN` needs `allow_conversion`: the changes that it would undergo.
+
+    A change is omitted only if the settings rule it out, because the store may be in use.
+    """
+    changes = []
+    if "allow_mult" not in cluster.bucket_defaults:
+        changes.append(
+            "Buckets without a type, on which allow_mult was never set, will keep concurrent writes"
+            " as siblings instead of showing only the newest, so a read can return status 300."
+            " Siblings from an earlier allow_mult=true are shown again, and a write without a"
+            " context first reads the key's version. To keep the old policy, set allow_mult = false"
+            " under [cluster.bucket_defaults] on every node."
+        )
+    if cluster.quorum_unit != "node":
+        changes.append(
+            "If a machine runs several nodes, quorums will count machines instead of nodes, so"
+            " requests with R or W of 2 will need two machines. To keep counting nodes, set"
+            ' quorum_unit = "node" under [cluster].'
+        )
+    changes.append(
+        "If a bucket is replicated between regions, its conditional writes will be rejected until"
+        " you repeat `dynamo region share` with --claims."
+    )
+    listed = "".join(f"  - {change}\n" for change in changes)
+    return (
+        f"{config.data_dir} holds data below feature level {LEVEL_MIN}, and was left unchanged."
+        f" Converting it cannot be undone, and has these effects:\n{listed}"
+        f"  To accept them, take a backup, and {describe_how_to_allow('allow_conversion')}"
     )
 
 

@@ -344,6 +344,9 @@ class NodeConfig:
             process crash but not a machine crash or power failure.
         allow_network_file_system: Lets the node start with its data on a network file system such
             as NFS, which can corrupt the store.
+        allow_conversion: Lets the node convert data below feature level 13, which changes the
+            default conflict policy and quorums, and cannot be undone. Without it, a node with such
+            data lists the changes and does not start.
         map_bytes_max: Maximum size of the store, in bytes. By default, only the size of the disk
             limits it.
         queued_bytes_max: Maximum total size of the writes queued for the disk, in bytes. Further
@@ -444,6 +447,7 @@ class NodeConfig:
     http_key: _OptionalPath = ""
     durability: _Durability = "fsync"
     allow_network_file_system: _Switch = False
+    allow_conversion: _Switch = False
     map_bytes_max: _Bytes = MAP_BYTES_UNLIMITED
     queued_bytes_max: _Bytes = 64 * 2**20
     heartbeat_interval_s: _Seconds = 0.5

@@ -22,3 +22,9 @@ async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
 def old(tmp_path_factory: pytest.TempPathFactory) -> tuple[str | Path, ...]:
     """The `dynamo` command of the previous release."""
     return build_previous_release(tmp_path_factory.mktemp("release"))
+
+
+@pytest.fixture
+def allow_conversion(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the nodes that the test starts convert the data of older releases."""
+    monkeypatch.setenv("DYNAMO_ALLOW_CONVERSION", "true")

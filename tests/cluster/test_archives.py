@@ -4,16 +4,18 @@
 """
 
 import json
+import re
 import sys
 from pathlib import Path
 
 import pytest
 
+from dynamo.core.cluster.levels import STOP_ALL_NODES
 from dynamo.storage.disk.directory import FORMAT_VERSION
 from tests.cluster.archives.sample import DORMANT_BUCKETS
-from tests.cluster.archives.single_node import SingleNode
+from tests.cluster.archives.single_node import CLUSTER_SETTINGS, SingleNode
 from tests.support.processes import dynamo, free_base_port, unpack
-from tests.support.releases import BAD_LOG
+from tests.support.releases import BAD_LOG, PREVIOUS_RELEASE, upgrade
 
 pytestmark = pytest.mark.cluster
 
@@ -58,12 +60,84 @@ async def check_dormant_properties_have_no_effect(connection):
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_data_directory_opens_intact(version, tmp_path):
     archive = Archive(version, tmp_path)
-    node = SingleNode(tmp_path, free_base_port(3))
+    node = SingleNode(tmp_path, free_base_port(3), allow_conversion=True)
     async with node.running(archive.program) as connection:
         await archive.check_reads(connection)
         await check_dormant_properties_have_no_effect(connection)
     assert json.loads((tmp_path / "n1/format.json").read_bytes())["format"] >= FORMAT_VERSION
     assert not BAD_LOG.findall(node.log.read_text())
+
+
+async def check_start_is_refused(node, data):
+    def snapshot():
+        return {
+            path: (path.stat().st_mode, path.is_file() and path.read_bytes())
+            for path in (data, *data.rglob("*"))
+        }
+
+    before = snapshot()
+    for options in (), ("--check",):
+        async with dynamo("serve", "--config", node.settings, *options) as serve:
+            assert await serve.ends() == 1
+            assert "DYNAMO_ALLOW_CONVERSION=true" in await serve.errors()
+    assert snapshot() == before
+
+
+async def conflict_policy(connection):
+    return await connection.read("properties", "/buckets/unused", ["conflict_policy"])
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.13.0"])
+async def test_older_data_is_left_unchanged_without_consent(version, tmp_path):
+    Archive(version, tmp_path)
+    await check_start_is_refused(SingleNode(tmp_path, free_base_port(3)), tmp_path / "n1")
+
+
+async def test_data_of_the_previous_release_needs_no_consent(tmp_path):
+    archive = Archive(PREVIOUS_RELEASE.version, tmp_path)
+    async with SingleNode(tmp_path, free_base_port(3)).running(archive.program) as connection:
+        await archive.check_reads(connection)
+
+
+async def test_old_conflict_policy_can_be_kept_in_the_settings(tmp_path):
+    archive = Archive("0.13.0", tmp_path)
+    node = SingleNode(tmp_path, free_base_port(3), allow_conversion=True)
+    settings = node.settings.read_text()
+    kept = settings.replace("bucket_defaults = {", "bucket_defaults = { allow_mult = false,")
+    for text, policy in (kept, "latest"), (settings, "causal"):
+        node.settings.write_text(text)
+        async with node.running(archive.program) as connection:
+            await archive.check_reads(connection)
+            assert await conflict_policy(connection) == {"conflict_policy": policy}
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("remedy", ["raise the level", "stop and convert"])
+async def test_previous_release_below_its_level_is_refused_but_opens(old, remedy, tmp_path):
+    archive = Archive("0.13.0", tmp_path)
+    base_port = free_base_port(6)
+    node = SingleNode(tmp_path, base_port)
+    joining = tmp_path / "n2.toml"
+    joining.write_text(
+        f'[node]\nnode_id = "n2"\ndata_dir = "n2"\nseeds = ["n1@127.0.0.1:{base_port + 1}"]\n'
+        f"http_port = {base_port + 3}\nrpc_port = {base_port + 4}\n{CLUSTER_SETTINGS}"
+    )
+    async with node.running((old[0], "-I", *archive.program[1:])) as connection:
+        assert await conflict_policy(connection) == {"conflict_policy": "latest"}
+        for arguments in (node.settings, "--check"), (joining,):
+            async with dynamo("serve", "--config", *arguments) as serve:
+                assert await serve.ends() == 1
+                assert re.search(
+                    f"runs at feature level 12.*{STOP_ALL_NODES}", await serve.errors()
+                )
+        if remedy == "raise the level":
+            assert (await upgrade(node))[0] == 0
+    if remedy == "stop and convert":
+        await check_start_is_refused(node, tmp_path / "n1")
+        node = SingleNode(tmp_path, base_port, allow_conversion=True)
+    async with node.running(archive.program) as connection:
+        await archive.check_reads(connection)
+        assert await conflict_policy(connection) == {"conflict_policy": "causal"}
 
 
 @pytest.mark.parametrize("version", VERSIONS_WITH_DUMPS)

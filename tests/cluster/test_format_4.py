@@ -25,7 +25,7 @@ from dynamo.storage.disk.directory import FORMAT_VERSION
 from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import eventually, free_base_port, unpack
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("allow_conversion")]
 
 SAMPLE = Path(__file__).with_name("archives") / "format-4.tar.xz"
 

@@ -85,6 +85,7 @@ async def test_stored_trees_match_rebuild_after_crashes_during_checkpoints(tmp_p
             assert await judge(node, tmp_path / "copy", n=1) == []
 
 
+@pytest.mark.usefixtures("allow_conversion")
 async def test_first_start_stores_trees_for_old_format_data(tmp_path):
     unpack(Path(__file__).with_name("archives") / "format-2.tar.xz", tmp_path)
     port, copy = free_base_port(3), tmp_path / "copy"

@@ -20,7 +20,7 @@ from chaos.experiments.runner import real_run, simulated_run
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.recovery import RecoveryObserver
 from dynamo.client.buckets import BucketClient
-from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.buckets.properties import Properties
 from dynamo.errors import DeadlineExceeded
 from tests.planted.bugs import counts_stand_ins_in_strict_mode
 from tests.unit.chaos.report.terminal_output import printed
@@ -138,7 +138,12 @@ def test_strict_writes_on_the_minority_side_fail_the_run_and_change_its_conclusi
 
 
 def test_default_bucket_that_loses_writes_fails_the_run(tmp_path, monkeypatch):
-    monkeypatch.setattr(PropertyRegistry, "enable_causal_default", lambda _: None)
+    with_policy = Properties.from_checked
+
+    def without_default_policy(*arguments, **flags):
+        return with_policy(*arguments, **flags | {"allow_mult_is_set": True})
+
+    monkeypatch.setattr(Properties, "from_checked", without_default_policy)
     result = json.loads(simulate(tmp_path, status=1).read_text())
     verdicts = {rule["rule"]: rule["verdict"] for rule in result["findings"]["rules"]}
     assert verdicts["no acknowledged write is lost"] == "fail"

@@ -63,7 +63,7 @@ setting, such as `DYNAMO_LOGIN`, and warns about other unknown ones. Quotes or w
 string are treated as part of the value: a node that has data warns, and a new one refuses to start.
 
 Commands that connect with `--config` also read these variables. Nodes started by `dynamo up` ignore
-them, except for `DYNAMO_ALLOW_OPEN_ACCESS` and `DYNAMO_ALLOW_NETWORK_FILE_SYSTEM`."""
+them, except for those that begin with `DYNAMO_ALLOW_`."""
 
 
 def _table(*rows):

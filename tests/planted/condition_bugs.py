@@ -10,14 +10,13 @@ from dynamo.api.objects import ObjectService, puts
 from dynamo.client.requests import ClientRequest
 from dynamo.client.retryable.writes import WriteRetrier
 from dynamo.core import consistent_buckets
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.encoding.codec import consistent_version_of
 from dynamo.core.ids import Dot
 from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import OutcomeUnknown
 from dynamo.features.dumps.node import dump_restorer
-from dynamo.node.extensions.paxos import modes
+from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModeSelector
 from dynamo.node.extensions.updates import objects as object_updates
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.handover import CoordinatorHandover
@@ -257,4 +256,12 @@ def conditions_are_sloppy():
 
 
 def conditions_are_not_fenced():
-    return replaced(modes, "FENCED_CONDITIONS_LEVEL", lambda _: LEVEL_MAX + 1)
+    def wrong(mode_of):
+        def without_term(modes, key, *rest):
+            mode = mode_of(modes, key, *rest)
+            is_ordinary = not modes.conditional_writes_need_term(key)
+            return UpdateMode.MERGE if is_ordinary and mode is UpdateMode.CLAIM else mode
+
+        return without_term
+
+    return replaced(UpdateModeSelector, "mode_of", wrong)

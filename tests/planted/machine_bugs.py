@@ -3,12 +3,10 @@
 from dataclasses import replace
 from unittest.mock import patch
 
-from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.quorums import requirements
 from dynamo.core.rebalancing import next_placement
-from dynamo.node.placement import move_driver
 from tests.planted.replacing import replaced
 
 
@@ -28,10 +26,6 @@ def warns_by_counting_nodes():
 
 def never_changes_over():
     return patch.object(next_placement, "is_due_to_count_machines", lambda _survey: False)
-
-
-def changes_over_during_the_rolling_restart():
-    return patch.object(move_driver, "MACHINE_DEFAULT_LEVEL", LEVEL_MIN)
 
 
 def skips_the_pending_state():

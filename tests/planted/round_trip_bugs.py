@@ -8,10 +8,10 @@ from tests.planted.replacing import replaced
 
 def applies_the_default_ttl():
     def wrong(own_options):
-        def without_zero(put, options, *rest):
+        def without_zero(put, options):
             if put.is_sent_back and not put.ttl_s:
                 return options
-            return own_options(put, options, *rest)
+            return own_options(put, options)
 
         return without_zero
 
@@ -20,8 +20,8 @@ def applies_the_default_ttl():
 
 def applies_jitter_again():
     def wrong(own_options):
-        def with_jitter(put, options, *rest):
-            kept = own_options(put, options, *rest)
+        def with_jitter(put, options):
+            kept = own_options(put, options)
             return replace(kept, ttl_jitter=options.ttl_jitter)
 
         return with_jitter

@@ -15,7 +15,6 @@ from dynamo.api.memory.gate import MemoryGate, group_of
 from dynamo.api.memory.sizes import ValueSizes
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.levels import CAUSAL_DEFAULT_LEVEL
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.join import content_at_current_time, decoded_siblings_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
@@ -166,7 +165,7 @@ class ObjectReads:
         may_mislead = view.expired or request.conflicts in _WITHOUT_SIBLINGS
         if not view.exists and (may_mislead if view.values else view.has_lease):
             properties = self._properties(*request.key[:2])
-            if self.level >= CAUSAL_DEFAULT_LEVEL and not properties.consistent:
+            if not properties.consistent:
                 view = structs.replace(view, context=mark_as_miss(view.context))
         elif view.content is not None and (
             view.content.kind is Kind.COUNTER
@@ -176,7 +175,7 @@ class ObjectReads:
             )
         ):
             properties = self._properties(*request.key[:2])
-            if self.level >= CAUSAL_DEFAULT_LEVEL and not properties.datatype:
+            if not properties.datatype:
                 view = structs.replace(view, context=mark_as_counter(view.context))
         if request.size_bytes >= LARGE_STATE_BYTES_MIN or request.key in self.sizes.seen:
             self.sizes.record(request.key, request.encoded, request.size_bytes)

@@ -14,7 +14,6 @@ from dynamo.api.fairness.waits import require_write_is_wanted_after_read
 from dynamo.api.keys import KeyRequest, Work
 from dynamo.api.objects.reads import ObjectReads
 from dynamo.core.buckets.properties import Properties, RequestOptions
-from dynamo.core.cluster.levels import FENCED_CONDITIONS_LEVEL
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.objects.write_plan import (
@@ -127,8 +126,7 @@ class ObjectWrites(ObjectReads):
         keep: Keep | None = None,
     ) -> AnyUpdateRequest:
         """Make the update in which a key's coordinator checks a condition and writes `value`."""
-        is_strict = not properties.allows_several_winners(write.options)
-        if is_strict and self.level >= FENCED_CONDITIONS_LEVEL:
+        if not properties.allows_several_winners(write.options):
             self._node.view.regions.check_conditional_writes(encode_key(write.key))
         alias = None if attempt is None or properties.consistent else attempt.alias
         # A condition can hold on both sides of a partition, and by default both writes stay.

@@ -78,7 +78,7 @@ class RangeCall(Generic[T]):
 
     async def _fetch(self, parameters: list[Option], timeout_s: float | None) -> RangeResponseBody:
         path = f"{bucket_path(self.requests.bucket)}/bulk/range"
-        request = ClientRequest(method="GET", path=path, options=parameters, new_feature="ranges")
+        request = ClientRequest(method="GET", path=path, options=parameters)
         answer = await self.requests.client_parts.exchange(request, timeout_s)
         expect_status(answer, 200, read=True)
         try:

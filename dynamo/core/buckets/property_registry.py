@@ -129,7 +129,6 @@ class PropertyRegistry:
         """
         self._settings = initial_properties(bucket_types, bucket_defaults, claimant)
         self._shows_built_in = shows_built_in
-        self._has_causal_default = False
         # A type of the same name in the settings, or created at run time, overrides it.
         self._built_in = {
             REDIS_TYPE: redis_properties(self._settings[DEFAULT_BUCKET_TYPE], claimant)
@@ -144,11 +143,6 @@ class PropertyRegistry:
         self.size_bytes = 0
         for bucket_type in self._settings | self._built_in:
             self._compute_type(bucket_type)
-
-    def enable_causal_default(self) -> None:
-        """Give `Conflicts.CAUSAL` to the buckets that have no explicit policy."""
-        self._has_causal_default = True
-        self._compute_type(DEFAULT_BUCKET_TYPE)
 
     def properties_of(self, bucket: tuple[bytes, bytes]) -> Properties | None:
         """The properties of a bucket or type; None if the type does not exist or is inactive."""
@@ -353,9 +347,7 @@ class PropertyRegistry:
         current = self.properties_of(bucket)
         if current is None:
             return {"": "no_type"}
-        changes, unset = _split_unset(bucket, changes)
-        if unset and not self._has_causal_default:  # older nodes would reject the fact
-            return dict.fromkeys(unset, "can be set to null only after `dynamo cluster upgrade`")
+        changes, _ = _split_unset(bucket, changes)
         is_typed = bucket.bucket_type != DEFAULT_BUCKET_TYPE
         misplaced = ineffective_property_errors(
             bucket, intended_property_changes(changes, current.everything)
@@ -547,7 +539,6 @@ class PropertyRegistry:
             allow_mult_is_set=bucket_type != DEFAULT_BUCKET_TYPE
             or "allow_mult" in start.given
             or "allow_mult" in changes,
-            has_causal_default=self._has_causal_default,
         )
         if start.everything.get("active", True) is not True:
             self._inactive_types[bucket_type] = properties
@@ -568,7 +559,6 @@ class PropertyRegistry:
                 rw_is_set="rw" in changes or base.rw is not None,
                 dw_is_set="dw" in changes or base.dw_is_set,
                 allow_mult_is_set="allow_mult" in changes or base.allow_mult_is_set,
-                has_causal_default=base.has_causal_default,
             )
         else:
             self._buckets.pop(bucket, None)

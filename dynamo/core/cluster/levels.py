@@ -16,29 +16,17 @@ from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
 
-LEVEL_MIN: Final = 12
+LEVEL_MIN: Final = 13
 """The feature level of the previous release, which is the lowest that a node runs at."""
 
 LEVEL_MAX: Final = 14
 """The highest cluster feature level that this release supports."""
 
+PREVIOUS_VERSION: Final = "0.14.0"
+"""The release from which rolling upgrades start."""
+
 STOP_ALL_NODES: Final = "stop all nodes, then start the new release on each of them"
 """The way forward for a cluster below `LEVEL_MIN`."""
-
-CAUSAL_DEFAULT_LEVEL: Final = 13
-"""From this level, a bucket without an explicit conflict policy keeps every write."""
-
-MACHINE_DEFAULT_LEVEL: Final = 13
-"""From this level, a cluster that counts nodes changes to machines, unless told not to."""
-
-EXPLICIT_PERMANENCE_LEVEL: Final = 13
-"""From this level, every node shows a permanent value with `ttl_s: 0`."""
-
-FENCED_CONDITIONS_LEVEL: Final = 13
-"""From this level, a strict conditional write in an ordinary bucket runs in a Paxos term."""
-
-TYPE_REMOVAL_LEVEL: Final = 13
-"""From this level, bucket types can be removed."""
 
 ORDERED_CONDITIONS_LEVEL: Final = 14
 """From this level, conditional writes are ordered with each other and with overwrites."""
@@ -112,12 +100,13 @@ def describe_old_node(node: str, level: int) -> str:
     """Why a node below `LEVEL_MIN` cannot run beside this release, and the remedy."""
     return (
         f"{node} runs at feature level {level}, but a rolling upgrade to the new release requires"
-        f" version 0.13.0 at level {LEVEL_MIN}; {STOP_ALL_NODES}"
+        f" version {PREVIOUS_VERSION} at level {LEVEL_MIN}; run `dynamo cluster upgrade` with that"
+        f" version first, or {STOP_ALL_NODES}"
     )
 
 
 def describe_node_problems(reasons: Mapping[_Name, str]) -> str:
-    """Format a list of nodes and their problems, such as "n2 is down, n3 runs version 0.13.0"."""
+    """Format a list of nodes and their problems, such as "n2 is down, n3 runs version 0.14.0"."""
     named = [f"{node} {reason}" for node, reason in reasons.items()]
     more = f", and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
     return ", ".join(named[:_NAMED_MAX]) + more

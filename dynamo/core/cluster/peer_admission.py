@@ -73,7 +73,7 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
     Attributes:
         born_ms: when the sender's cluster was founded; None while it may still join any cluster.
         level: the feature level that its data directory is prepared for. An empty node of
-            the previous release is at level 1, and omits it.
+            the previous release is below `LEVEL_MIN`.
         epoch: the epoch of its newest placement.
         disk: the id of its disk, once a placement has listed it.
         removed: the nodes that it knows to be removed, in the order of their ids.

@@ -153,8 +153,7 @@ class Placement:
             (`token_ring.py`).
         has_grown: whether the cluster has ever had a second member.
         quorum_unit: whether quorums count nodes or machines.
-        is_unit_chosen: an operator's command set `quorum_unit`, at `MACHINE_DEFAULT_LEVEL` or
-            later.
+        is_unit_chosen: an operator's command set `quorum_unit`, at feature level 13 or later.
     """
 
     epoch: int

@@ -47,9 +47,6 @@ from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.versioning.siblings import Context, Entry, Siblings, join_contexts
 
-ROLL_BACK_LEVEL: Final = 13
-"""From this level, a restore can roll keys back, and a cluster records its completed restores."""
-
 _KEEPS_SIBLINGS: Final = (Conflicts.SIBLINGS, Conflicts.CAUSAL)
 
 

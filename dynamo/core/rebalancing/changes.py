@@ -149,11 +149,6 @@ def _check_names(changes: MembershipChanges, survey: ClusterMoveProgress) -> Non
     for node in coming:
         if node not in survey.progress_by_node or not survey.progress_by_node[node].seat.voter:
             raise BadRequest(f"{node:.64} is not responding: start it with this cluster's seeds")
-        if (
-            survey.progress_by_node[node].awaits_level
-            and node not in survey.placement.replica_nodes
-        ):
-            raise BadRequest(f"{node} {survey.progress_by_node[node].obstacle}")
     members = survey.members
     for node in (*going, *changes.weight, *changes.zone):
         if node not in coming and (

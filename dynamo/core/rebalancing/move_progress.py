@@ -56,8 +56,6 @@ class MoveProgress:
     Attributes:
         epoch: the epoch of the placement that it uses; 0 if it has none.
         seat: the placement entry that it would get as a new member.
-        awaits_level: `seat` omits its `machine` or its weight of 0 for now. An empty node of
-            release 0.13.0 reports this until it has learned the cluster's feature level.
         born_ms: when its cluster was founded; None if it has no placement.
         copied: the moving partitions that it has fully copied from their old replicas.
         chunks: its progress in copying the chunks of large collections.
@@ -79,7 +77,6 @@ class MoveProgress:
 
     epoch: int
     seat: PlacementMember
-    awaits_level: bool = False
     born_ms: int | None = None
     copied: Annotated[frozenset[int], COUNTED] = frozenset()
     chunks: ChunkProgress = NO_CHUNKS
@@ -181,8 +178,8 @@ class ClusterMoveProgress:
             elif progress and progress.seat.voter and progress.epoch == placement.epoch:
                 # Record a node's new disk id only if the node is at the current epoch. Only then
                 # has it seen that the placement lists its old disk.
-                machine = seat.machine if progress.awaits_level else progress.seat.machine
-                members[node] = seat._replace(voter=progress.seat.voter, machine=machine)
+                reported = progress.seat
+                members[node] = seat._replace(voter=reported.voter, machine=reported.machine)
             else:
                 members[node] = seat
         return members

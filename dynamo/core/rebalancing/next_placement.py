@@ -29,7 +29,6 @@ def next_automatic_placement(
     *,
     may_admit: bool,
     may_switch_some: bool,
-    may_count_machines: bool = False,
     overdue: Collection[NodeId] = (),
     wave_bytes_max: int = WAVE_BYTES_MAX,
 ) -> Placement | None:
@@ -41,13 +40,12 @@ def next_automatic_placement(
         may_admit: whether to admit new nodes now, rather than wait for more to arrive.
         may_switch_some: whether to switch the copied partitions to their new replicas, in a new
             epoch, while others are still being copied.
-        may_count_machines: whether the feature level makes machine quorums the default.
         overdue: joining nodes that have been unreachable for too long. They are set to wait, and
             get no partitions.
         wave_bytes_max: the maximum amount of data that one node copies in one wave.
     """
     placement = survey.placement
-    if may_count_machines and is_due_to_count_machines(survey) and not placement.is_from_token_ring:
+    if is_due_to_count_machines(survey) and not placement.is_from_token_ring:
         return with_quorum_unit(placement, QuorumUnit.MACHINE_PENDING)
     after = _next_placement(
         survey, n_vals, overdue, may_admit=may_admit, may_switch_some=may_switch_some

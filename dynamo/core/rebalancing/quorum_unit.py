@@ -6,9 +6,8 @@ Requests count machines in both machine states. Dumps and flushes rely on where 
 are, so they count machines only in MACHINE. The middle state is skipped only where the
 units are equivalent: no two members share a machine, or one machine holds all the data.
 
-An upgraded cluster that counts nodes switches automatically (`is_due_to_count_machines`), but only
-at `MACHINE_DEFAULT_LEVEL`. The rolling restart is over by then, so it needs no more machines to be
-up than it did before.
+A cluster that counts nodes switches automatically, unless a command or a setting asks for nodes
+(`is_due_to_count_machines`). That is how the data of older releases comes to count machines.
 
 Why every acknowledged write spans enough machines in MACHINE
 =============================================================
@@ -90,18 +89,6 @@ def is_due_to_count_machines(survey: ClusterMoveProgress) -> bool:
     return all(
         node in reports and reports[node].wants_machine_quorums for node in _live_members(survey)
     )
-
-
-def changeover_warnings(placement: Placement) -> list[str]:
-    """What an operator must know before the upgrade that makes quorums count machines."""
-    machines = placement.data_machine_count
-    if placement.quorum_unit is not QuorumUnit.NODE or not placement.machines or machines < 2:
-        return []
-    return [
-        "quorums will count machines instead of nodes, so requests with R or W of 2 will need 2 of"
-        f" the {machines} machines. To keep counting nodes, first set [cluster] quorum_unit ="
-        ' "node" on any node and restart it'
-    ]
 
 
 def have_all_reached(

@@ -24,7 +24,6 @@ class EarlyDelivery(enum.StrEnum):
     HANDOFF_DISABLED = enum.auto()
     DISABLED = enum.auto()
     DISABLED_ON_TARGET = enum.auto()
-    N_VAL_RAISED = enum.auto()  # reported only by nodes of release 0.13.0
 
 
 class StallCause(enum.StrEnum):
@@ -48,8 +47,7 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
             replicas.
         early_delivery: `active` if the target has confirmed that it requests a key's hints before
             it answers a read. Otherwise the hints can cause stale reads, and this is the reason:
-            `unreachable`, `unconfirmed`, `handoff_disabled`, `disabled`, `disabled_on_target` or
-            `n_val_raised`.
+            `unreachable`, `unconfirmed`, `handoff_disabled`, `disabled` or `disabled_on_target`.
         stalled_s: For how long attempts at delivery have made no progress. It is 0 unless that
             has lasted for 20 s and the target is reachable.
         stall_cause: Null unless delivery has stalled. Otherwise one of `handoff_disabled`,

@@ -54,11 +54,6 @@ _OBSTACLES: Final[Mapping[str | None, _Obstacle]] = {
         "the list of hinted keys has not been acknowledged by {targets} yet",
         "If this lasts more than a few seconds, check the load and network of {targets}.",
     ),
-    EarlyDelivery.N_VAL_RAISED: _Obstacle(
-        "the hints for {targets} may be older than an increase of `n_val`, and the added replicas"
-        " do not wait for them",
-        "Read with `r=all` until those hints have been delivered.",
-    ),
 }
 _CANNOT_STORE: Final = _Obstacle("{targets} cannot store them", "Check the disk of {targets}.")
 

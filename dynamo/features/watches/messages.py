@@ -67,7 +67,7 @@ class Outlines(Reply):
     outlines: Items[bytes]
 
 
-@request(276, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=13)
+@request(276, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class ReadOutlines(Request[Outlines]):
     """Reads large copies without their bodies (`features/watches/node/outlines.py`)."""
 

@@ -203,9 +203,7 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
         {
             **WHEN_WRITING,
             "204": empty_response("The type and the properties of its buckets were removed."),
-            "409": response_object(
-                "The type has keys or is shared, or the feature level is below 13.", TEXT_BODY
-            ),
+            "409": response_object("The type has keys or is shared.", TEXT_BODY),
             **unknown,
         },
         needs=(Permission.SET_BUCKET_TYPE,),

@@ -186,11 +186,10 @@ class RebalancingParts:
             or any(progress.epoch for progress in told.values())
         ):
             return
-        # An empty node of the previous release omits its machine until it has learnt the level.
         ready = {
             node: progress
             for node, progress in told.items()
-            if (progress.seat.voter and not progress.awaits_level) or node == view.me
+            if progress.seat.voter or node == view.me
         }
         self._founding_tries += 1
         is_late = self._founding_tries > FOUNDING_TRIES

@@ -40,7 +40,7 @@ from typing import Final
 
 from dynamo.core.buckets.bucket_types import decode_type, type_fact_name
 from dynamo.core.cluster.facts import TYPE, Fact
-from dynamo.core.cluster.levels import TYPE_REMOVAL_LEVEL, describe_node_problems
+from dynamo.core.cluster.levels import describe_node_problems
 from dynamo.core.datatypes.locks import has_any_lock
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key, type_prefix
@@ -132,14 +132,12 @@ class TypeRemover(Part):
 
         Raises:
             BadRequest: the type was not created by a request, or was changed concurrently.
-            LevelTooLow: the cluster may contain nodes that cannot remove types.
             NotReady: a node did not answer, and the type is unchanged.
             TypeNotEmpty: it has a key, or is shared with another region.
             OutcomeUnknown: the removal was interrupted.
         """
         registry = self._view.properties
         fact = registry.removable_type_fact(name)
-        self._view.require_level(TYPE_REMOVAL_LEVEL, "removing a bucket type")
         if decode_type(fact).active:
             # This first search proves nothing, but spares a type that is in use the closing.
             await self._require_empty(name)

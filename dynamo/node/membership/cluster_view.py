@@ -25,7 +25,7 @@ from dynamo.core.cluster.facts import (
     Fact,
     FactRegistry,
 )
-from dynamo.core.cluster.levels import CAUSAL_DEFAULT_LEVEL, LEVEL_MIN, decode_level
+from dynamo.core.cluster.levels import LEVEL_MIN, decode_level
 from dynamo.core.cluster.membership import (
     MemberRecord,
     Membership,
@@ -193,8 +193,6 @@ class ClusterView:
             self.facts.replace(fact := self.generations.apply(fact))
         elif kind == LEVEL:
             self.level = max(decode_level(fact), LEVEL_MIN)
-            if self.level >= CAUSAL_DEFAULT_LEVEL:
-                self.properties.enable_causal_default()
             self.facts.replace(fact)
         else:
             # Facts of unknown kinds come from newer releases. Pass them on, for rolling upgrades.

@@ -12,7 +12,6 @@ from collections.abc import Mapping, Set
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.levels import MACHINE_DEFAULT_LEVEL
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
@@ -132,7 +131,6 @@ class MoveDriver(Part):
             self._view.n_vals,
             may_admit=may_admit,
             may_switch_some=now_s - self._changed_s >= SWITCH_S,
-            may_count_machines=self._view.level >= MACHINE_DEFAULT_LEVEL,
             overdue=self._overdue_joiners(survey, now_s),
             wave_bytes_max=self._wave_bytes_max,
         )

@@ -11,7 +11,6 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.cluster.levels import MACHINE_DEFAULT_LEVEL
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import MembershipChanges, check_voter_quorum, planned_placement
@@ -76,11 +75,10 @@ class MembershipPlanner(Part):
         """The progress of the current rebalancing, polled from all reachable nodes."""
         survey = await self._progress_poller.poll_cluster()
         placement = survey.placement
-        is_default_in_force = self._view.level >= MACHINE_DEFAULT_LEVEL
         return move_status_of(
             survey,
             resize_due=lacks_replica_counts(placement, self._view.n_vals),
-            has_default_unit=is_default_in_force and not placement.is_unit_chosen,
+            has_default_unit=not placement.is_unit_chosen,
         )
 
     async def plan(self, changes: MembershipChanges) -> PlanPreview:

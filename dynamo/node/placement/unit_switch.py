@@ -5,7 +5,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from dynamo.core.cluster.levels import MACHINE_DEFAULT_LEVEL
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.dumps.absences import absence_limits
 from dynamo.core.ids import NodeId
@@ -69,9 +68,7 @@ class QuorumUnitSwitch:
         raise BadRequest("other changes were committed concurrently; try again")
 
     async def _decide(self, now: Placement, name: UnitName) -> None:
-        # The previous release cannot decode a placement that records the choice.
-        is_recorded = now.is_unit_chosen or self._view.level >= MACHINE_DEFAULT_LEVEL
-        after = replace(switched_placement(now, name), is_unit_chosen=is_recorded)
+        after = replace(switched_placement(now, name), is_unit_chosen=True)
         await self._proposer.run_placement_vote(now, after)
 
     async def _blocking_nodes(self, since_epoch: int) -> set[NodeId]:

@@ -21,11 +21,9 @@ from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import NotReady
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.hint_targets import targets_in_reply
 from dynamo.rpc.messages.base import Request
-from dynamo.rpc.messages.hints import FindHints
+from dynamo.rpc.messages.hints import FindHints, HintsFound
 from dynamo.rpc.messages.placement import ProgressReply, ReadProgress
-from dynamo.rpc.messages.reports import AskReport
 
 ANSWER_S_MAX: Final = 2.0
 HANDOFF_WAIT_MS: Final = 500
@@ -75,12 +73,11 @@ class OlderHints:
     async def _ask_for_hints(self, prefix: bytes, nodes: Iterable[NodeId]) -> None:
         """Hints that a node stores after its first reply belong to later writes."""
         known = self._targets[prefix]
-        request: Request[Any] = AskReport("hints", b"")
-        if self._view.level >= FindHints.level:
-            request = FindHints(prefix, HANDOFF_WAIT_MS)
+        request = FindHints(prefix, HANDOFF_WAIT_MS)
         holders = [node for node in nodes if known.get(node) != set()]
         for node, reply in (await self._ask(holders, request)).items():
-            if (targets := targets_in_reply(reply)) is not None:
+            if isinstance(reply, HintsFound):
+                targets = set(reply.targets)
                 known[node] = known.get(node, targets) & targets
 
     async def _ask(self, nodes: Iterable[NodeId], request: Request[Any]) -> dict[NodeId, Any]:

@@ -125,13 +125,9 @@ class FindRows(Request[RowsPage]):
     awaits=Precondition.NOTHING,
     is_step=True,
     has_large_reply=True,
-    level=13,
 )
 class FindRowsInReverse(FindRows):
-    """Like `FindRows`, in descending order.
-
-    It is a message of its own, because the previous release would ignore a new field.
-    """
+    """Like `FindRows`, in descending order."""
 
 
 @reply(240)

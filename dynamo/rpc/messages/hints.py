@@ -77,7 +77,7 @@ class HintsFound(Reply):
     idle_ms: int
 
 
-@request(290, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=13)
+@request(290, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class FindHints(Request[HintsFound]):
     """Asks for which nodes the peer holds hints of a bucket, on behalf of a listing.
 

@@ -153,7 +153,7 @@ class TypeContents(Reply):
     obstacle: str
 
 
-@request(300, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=13)
+@request(300, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class CheckTypeIsEmpty(Request[TypeContents]):
     """Asks the peer to search its copies, hints and shares for a bucket type."""
 

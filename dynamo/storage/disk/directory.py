@@ -99,7 +99,7 @@ class DataDirectory:
     @property
     def level(self) -> int:
         """The lowest feature level that a release must support to open this directory."""
-        return min(level for level, newest in FORMAT_OF_LEVEL.items() if self.format <= newest)
+        return level_of_format(self.format)
 
     def raise_level(self, level: int) -> None:
         """Write the format version of this feature level, which locks out older releases."""
@@ -113,6 +113,11 @@ class DataDirectory:
     def close(self) -> None:
         """Unlock the directory."""
         os.close(self._lock)
+
+
+def level_of_format(version: int) -> int:
+    """The lowest feature level that a release must support to open this format."""
+    return min(level for level, newest in FORMAT_OF_LEVEL.items() if version <= newest)
 
 
 def inspect_directory(path: Path, *, cluster: str, node_id: NodeId, partitions: int) -> int | None:

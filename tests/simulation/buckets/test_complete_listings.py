@@ -9,7 +9,6 @@ import pytest
 
 from chaos.simulation.world import WorldOptions, until
 from dynamo.commands.moves_printing import print_move_status
-from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.ids import Bucket
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest
@@ -41,12 +40,10 @@ WITH_PENDING_HINTS = RESULTS | {STRICT: "not-ready"}
 NOTICED_S = 3.0
 
 
-def with_cluster(program, *, nodes=5, level=LEVEL_MAX):
+def with_cluster(program, *, nodes=5):
     """Nothing is repaired, unless the program enables handoff."""
 
     async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = level
         world.switch_repairs({"hinted_handoff": False, "anti_entropy": False, "read_repair": False})
         await world.start_all()
         await program(world, HttpPorts(world))
@@ -80,8 +77,7 @@ async def ask_all(ports, node):
     return {path: await ask(ports, node, path) for path in RESULTS}
 
 
-@pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
-def test_listing_includes_hints_that_are_not_delivered(level):
+def test_listing_includes_hints_that_are_not_delivered():
     async def program(world, ports):
         await write_without(world, ports, ["n1", "n2", "n3"])
         began_s = world.loop.time()
@@ -92,7 +88,7 @@ def test_listing_includes_hints_that_are_not_delivered(level):
         world.loop.call_later(WAIT_S_MAX / 2, world.switch_repairs, {"hinted_handoff": True})
         assert await ask_all(ports, "n1") == RESULTS
 
-    with_cluster(program, level=level)
+    with_cluster(program)
 
 
 def test_listing_omits_keys_that_undelivered_hints_delete():
@@ -136,13 +132,11 @@ def test_query_fails_if_its_hints_exceed_the_memory_limit(monkeypatch):
     with_cluster(program)
 
 
-@pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
-def test_listing_does_without_gateways_that_are_down(level):
+def test_listing_does_without_gateways_that_are_down():
     async def program(world, ports):
         await write_without(world, ports, [])
         gateways = [world.add_machine(weight=0) for _ in range(2)]
         for name in gateways:
-            world.machines[name].level_max = level
             await world.start(name)
         await asyncio.sleep(4 * CHECK_INTERVAL_S)
         for name in ["n1", *gateways]:
@@ -150,7 +144,7 @@ def test_listing_does_without_gateways_that_are_down(level):
         await asyncio.sleep(NOTICED_S)
         assert await ask_all(ports, "n2") == RESULTS
 
-    with_cluster(program, level=level)
+    with_cluster(program)
 
 
 def test_listing_needs_gateways_that_still_hold_the_hints_of_a_stand_in():
@@ -177,9 +171,8 @@ def test_hints_of_other_buckets_do_not_delay_a_listing():
     with_cluster(program)
 
 
-@pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
 @pytest.mark.parametrize("is_down", [False, True])
-def test_listing_does_without_one_node_that_is_behind_or_down(level, is_down):
+def test_listing_does_without_one_node_that_is_behind_or_down(is_down):
     async def program(world, ports):
         await write_without(world, ports, ["n1"])
         if is_down:
@@ -187,7 +180,7 @@ def test_listing_does_without_one_node_that_is_behind_or_down(level, is_down):
         for node in world.running_nodes():
             assert await ask_all(ports, node.view.me) == RESULTS
 
-    with_cluster(program, level=level)
+    with_cluster(program)
 
 
 def test_three_nodes_list_while_one_is_behind_and_another_is_down():
@@ -243,7 +236,7 @@ def is_resizing(world):
     return any(node.view.replica_count_overrides.is_changing for node in world.running_nodes())
 
 
-def check_increase_of_n_val(*, level=LEVEL_MAX, is_holder_down=False):
+def check_increase_of_n_val(*, is_holder_down=False):
     async def program(world, ports):
         await set_n_val(world, 1)
         await write_without(world, ports, ["n1"])
@@ -263,13 +256,12 @@ def check_increase_of_n_val(*, level=LEVEL_MAX, is_holder_down=False):
         await asyncio.sleep(NOTICED_S)
         assert await ask_all(ports, "n2") == RESULTS
 
-    with_cluster(program, level=level)
+    with_cluster(program)
 
 
-@pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
 @pytest.mark.parametrize("is_holder_down", [False, True])
-def test_increase_of_n_val_waits_for_older_hints(level, is_holder_down):
-    check_increase_of_n_val(level=level, is_holder_down=is_holder_down)
+def test_increase_of_n_val_waits_for_older_hints(is_holder_down):
+    check_increase_of_n_val(is_holder_down=is_holder_down)
 
 
 @pytest.mark.parametrize("nodes", [3, 4])

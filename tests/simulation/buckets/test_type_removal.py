@@ -15,12 +15,11 @@ from chaos.simulation.world import WorldOptions, until, with_slow_heartbeats
 from dynamo import Client, Refused
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import WriteQuorum
-from dynamo.errors import DynamoError, LevelTooLow, NotReady, TypeNotEmpty, UnknownBucketType
+from dynamo.errors import DynamoError, NotReady, TypeNotEmpty, UnknownBucketType
 from tests.planted import type_removal_bugs
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.asking import put
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.upgrades import at_previous_level, upgrade
 
 pytestmark = pytest.mark.simulation
 
@@ -246,19 +245,6 @@ def test_shared_type_cannot_be_removed_and_closing_type_cannot_be_shared():
             await globe.share("eu", "us", at=["us"], bucket_type="t", bucket="b")
 
     on_globe(story)
-
-
-def test_removal_requires_feature_level_13():
-    async def scenario(world):
-        await at_previous_level(world)
-        await world.call("n1", lambda node: node.bucket_types.create(NAME, {}))
-        await activate(world)
-        with pytest.raises(LevelTooLow):
-            await remove(world)
-        await upgrade(world)
-        await remove(world)
-
-    in_world(0, OPTIONS, scenario)
 
 
 # -- random races --------------------------------------------------------------------------------

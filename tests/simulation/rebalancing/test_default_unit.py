@@ -1,4 +1,4 @@
-"""With default settings, a cluster comes to count machines as it grows or is upgraded.
+"""With default settings, a cluster comes to count machines as it grows, or after a conversion.
 
 Each seed chooses a layout and an order of events. No request may fail on the way. Afterwards, no
 machine acknowledges a write alone, and every write survives the loss of any machine.
@@ -19,7 +19,6 @@ from tests.planted import machine_bugs
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.restoring import states_in, take_dump
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.upgrades import upgrade
 from tests.simulation.swarm.machines.disks import copies_of
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -89,7 +88,8 @@ class Trial:
             await self.write()
 
 
-def run_upgrade(seed, *, is_node_explicit=False):
+def run_conversion(seed, *, is_node_explicit=False):
+    """Older data has a placement that counts nodes, without a record that anyone chose that."""
     layout = ("aabb", "aabbcc", "aaabc", "aabbb")[seed % 4]
 
     async def scenario(world):
@@ -97,49 +97,41 @@ def run_upgrade(seed, *, is_node_explicit=False):
         for machine in world.machines.values():
             machine.level_max = LEVEL_MIN
         await world.start_all()
+        await trial.write_for(20)
+        assert trial.units() == {QuorumUnit.NODE}
+        for name in world.names:
+            await world.stop(name)
+            world.machines[name].level_max = LEVEL_MAX
         machines = trial.shuffled_machines()
         explicit = trial.rng.choice(machines) if is_node_explicit else None
-        for machine in [*machines, machines[0]]:
-            for name in trial.nodes_on(machine):
-                await world.stop(name)
-                world.machines[name].level_max = LEVEL_MAX
-            await asyncio.sleep(5)
-            await trial.write_for(3)
+        for machine in machines:
             world.cluster = BY_NODE if machine == explicit else DEFAULT
-            await world.start_all()
-            await trial.write_for(12)
-            assert trial.units() == {QuorumUnit.NODE}, "changed over before the upgrade"
-        await upgrade(world, trial.rng.choice(world.names))
+            for name in trial.nodes_on(machine):
+                await world.start(name)
+            await asyncio.sleep(trial.rng.uniform(0, 20))
+        await world.start_all()
         await trial.write_for(CHANGEOVER_S)
         if is_node_explicit:
             assert trial.units() == {QuorumUnit.NODE}
         else:
             await trial.check_machine_quorums()
 
-    # The previous release behaves like this one with `quorum_unit = "node"`.
     in_world(seed, replace(OPTIONS, nodes=len(layout), cluster=BY_NODE), scenario)
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_upgrade_changes_over_without_a_failed_request(seed):
-    run_upgrade(seed)
+def test_converted_cluster_changes_over_without_a_failed_request(seed):
+    run_conversion(seed)
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_upgrade_respects_the_setting_of_one_machine(seed):
-    run_upgrade(seed, is_node_explicit=True)
+@pytest.mark.parametrize("seed", range(4))
+def test_converted_cluster_respects_the_setting_of_one_machine(seed):
+    run_conversion(seed, is_node_explicit=True)
 
 
-@pytest.mark.parametrize(
-    ("bug", "symptom"),
-    [
-        (machine_bugs.never_changes_over, "has not finished"),
-        (machine_bugs.changes_over_during_the_rolling_restart, "before the upgrade"),
-    ],
-)
-def test_wrong_changeover_is_detected(bug, symptom):
-    with bug(), pytest.raises(AssertionError, match=symptom):
-        run_upgrade(0)
+def test_missing_changeover_is_detected():
+    with machine_bugs.never_changes_over(), pytest.raises(AssertionError, match="has not finished"):
+        run_conversion(0)
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -113,7 +113,8 @@ EXPLAINED = {
         "It is only an address.",
     ),
     **dict.fromkeys(
-        ("allow_network_file_system", "allow_open_access"), "It only lets a process start."
+        ("allow_conversion", "allow_network_file_system", "allow_open_access"),
+        "It only lets a process start.",
     ),
     "http_names": "It admits or rejects a request before it is routed.",
     "http_origins": "It admits or rejects a request, and changes only its response's headers.",

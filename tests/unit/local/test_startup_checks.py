@@ -122,8 +122,32 @@ def test_check_accepts_ports_in_use_only_while_the_node_runs(home):
         assert "2 problems" in CliRunner().invoke(main, command).output
         with closing(data_directory(home)) as directory:
             assert CliRunner().invoke(main, command).exit_code == 0
-            directory.raise_level(11)
-            assert "below feature level 12" in CliRunner().invoke(main, command).output
+            directory.raise_level(12)
+            assert "node runs at feature level 12" in CliRunner().invoke(main, command).output
+
+
+@pytest.mark.parametrize(
+    ("cluster", "named"),
+    [
+        ("", {"siblings", "count machines", "--claims"}),
+        ("bucket_defaults = { allow_mult = false }", {"count machines", "--claims"}),
+        (
+            "bucket_defaults = { last_write_wins = true }",
+            {"siblings", "count machines", "--claims"},
+        ),
+        ('quorum_unit = "node"', {"siblings", "--claims"}),
+    ],
+)
+@pytest.mark.usefixtures("free_ports")
+def test_old_data_needs_consent_to_the_changes_that_the_settings_allow(home, cluster, named):
+    with closing(data_directory(home)) as directory:
+        directory.raise_level(12)
+    path = settings_file(home, f"[cluster]\n{cluster}")
+    [problem] = problems(path)
+    changes = ("siblings", "count machines", "--claims")
+    assert {change for change in changes if change in problem} == named
+    assert "DYNAMO_ALLOW_CONVERSION=true" in problem
+    assert problems(path, {"DYNAMO_ALLOW_CONVERSION": "true"}) == []
 
 
 @pytest.mark.parametrize(

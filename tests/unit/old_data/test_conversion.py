@@ -46,6 +46,7 @@ from tests.unit.rpc.harness import N2, OpenGate, PortWire, handlers_of, identity
 
 CARTS = Bucket(b"default", b"carts")
 CACHE = Bucket(b"cache", b"pages")
+WITHOUT_CONSENT = replace(CONFIG, allow_conversion=False)
 DELETING = {"ttl_s": 60, "ttl_jitter": 0.5, "eviction": "allkeys-random"}
 
 
@@ -95,7 +96,9 @@ def effects(facts, bucket):
     return (*properties.default_lifetime, properties.eviction, properties.n_val)
 
 
-@pytest.mark.parametrize(("level", "version"), [(1, 2), (1, 6), (11, 16), (11, 17), (1, 17)])
+@pytest.mark.parametrize(
+    ("level", "version"), [(1, 2), (1, 6), (11, 16), (12, 17), (12, 18), (1, 18)]
+)
 async def test_old_data_gets_the_lowest_level_and_its_format(tmp_path, level, version):
     await make_old(tmp_path, level=level, version=version)
     await start(tmp_path)
@@ -104,6 +107,22 @@ async def test_old_data_gets_the_lowest_level_and_its_format(tmp_path, level, ve
     converted = content_of(tmp_path)
     await start(tmp_path)
     assert content_of(tmp_path) == converted
+
+
+@pytest.mark.parametrize("version", [17, FORMAT_VERSION])
+async def test_data_is_left_unchanged_without_consent(tmp_path, version):
+    await make_old(tmp_path, level=12, version=version)
+    before = content_of(tmp_path)
+    with pytest.raises(StartupError, match="allow_conversion"):
+        await start(tmp_path, config=WITHOUT_CONSENT)
+    assert content_of(tmp_path) == before
+
+
+async def test_node_that_missed_the_end_of_an_upgrade_needs_no_consent(tmp_path):
+    async with running_member(can=LEVEL_MIN, at=LEVEL_MIN, level=LEVEL_MIN) as (address, _):
+        await make_old(tmp_path, level=12, version=FORMAT_VERSION, facts=[member_fact(N2, address)])
+        await start(tmp_path, config=WITHOUT_CONSENT)
+    assert level_fact(LEVEL_MIN) in await stored_facts(tmp_path)
 
 
 @pytest.mark.parametrize(("level", "is_requested"), [(1, True), (5, True), (6, False)])
@@ -119,17 +138,17 @@ async def test_data_without_recorded_policies_requests_a_sweep(tmp_path, level, 
 @pytest.mark.parametrize(
     "member",
     [
-        {"can": 11, "at": 11, "level": 11},
-        {"can": 12, "at": 11, "level": 11},
-        {"can": 12, "at": 12, "level": 11},
+        {"can": 12, "at": 12, "level": 12},
+        {"can": 13, "at": 12, "level": 12},
+        {"can": 13, "at": 13, "level": 12},
     ],
     ids=["older release", "previous release at a low level", "interrupted upgrade"],
 )
 async def test_old_member_stops_the_start_before_anything_changes(tmp_path, member):
     async with running_member(**member) as (address, announced):
-        await make_old(tmp_path, level=11, version=16, facts=[member_fact(N2, address)])
+        await make_old(tmp_path, level=12, version=17, facts=[member_fact(N2, address)])
         before = content_of(tmp_path)
-        with pytest.raises(StartupError, match=f"n2 runs at feature level 11.*{STOP_ALL_NODES}"):
+        with pytest.raises(StartupError, match=f"n2 runs at feature level 12.*{STOP_ALL_NODES}"):
             await start(tmp_path)
         assert content_of(tmp_path) == before
         for seed in Seed(N2, address), Seed(NodeId(""), address):
@@ -214,7 +233,7 @@ async def test_dormant_setting_stops_every_start_until_it_is_removed(
 
 async def test_setting_that_an_upgraded_member_uses_is_not_dormant(tmp_path):
     cluster = replace(CLUSTER, bucket_defaults={"ttl_s": 60})
-    async with running_member(can=LEVEL_MAX, at=12, level=12, cluster=cluster) as (address, _):
+    async with running_member(can=LEVEL_MAX, at=13, level=13, cluster=cluster) as (address, _):
         await make_old(tmp_path, level=1, version=6, facts=[member_fact(N2, address)])
         await start(tmp_path, cluster)
 

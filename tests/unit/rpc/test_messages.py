@@ -21,7 +21,7 @@ from dynamo.rpc.messages.base import (
 from dynamo.rpc.messages.replicas import ReplicaPut
 
 MESSAGES = {**REQUESTS, **REPLIES}
-_LINES = Path(__file__).with_name("level-12-messages.txt").read_text().splitlines()[1:]
+_LINES = Path(__file__).with_name("level-13-messages.txt").read_text().splitlines()[1:]
 RELEASED = {int(number): rest for number, *rest in map(str.split, _LINES)}
 
 

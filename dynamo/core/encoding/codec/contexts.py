@@ -75,7 +75,7 @@ def is_context_of_miss(context: Context) -> bool:
 
 
 def mark_as_miss(bound: bytes) -> bytes:
-    """Record in an encoded, bound context that its read found no value. Requires feature level 13.
+    """Record in an encoded, bound context that its read found no value.
 
     In a bucket without siblings, a tombstone also beats the values that its context does not cover.
     The mark tells a delete that its client has seen no value, so that it stores no tombstone. It
@@ -85,7 +85,7 @@ def mark_as_miss(bound: bytes) -> bytes:
 
 
 def mark_as_counter(bound: bytes) -> bytes:
-    """Record in an encoded, bound context that it covers a counter. Requires feature level 13.
+    """Record in an encoded, bound context that it covers a counter.
 
     Its bucket does not identify a Riak 1.4 counter, or a Redis key with increments. The mark tells
     a put or a delete what it would replace, even if no reachable replica has the key.

@@ -8,7 +8,6 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from dynamo.core.buckets.property_rules import with_type_defaults
-from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.tombstone_hold import TombstoneHold
 from dynamo.core.dumps.verdicts import OUTCOMES, Outcome, Verdict
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -174,7 +173,7 @@ class DumpService:
             states=given.states,
             pieces=given.pieces,
             undelete=given.undelete,
-            replace=bool(given.replace),
+            replace=given.replace,
         )
         with self._limit_concurrency():
             return [OUTCOMES[verdict] for verdict in await self._process_page(request)]
@@ -185,7 +184,6 @@ class DumpService:
         Raises:
             BadRequest: a key or state is not valid, or the restore could undo a later delete or
                 flush; nothing of the page was stored.
-            LevelTooLow: some nodes may not know how to roll back.
             RequestError: as for `DumpRestorer.restore_page`.
         """
         restorer = self._restorer
@@ -214,11 +212,9 @@ class DumpService:
 
     async def _begin_or_continue(self, request: RestoreKeysRequest) -> RestoredKeys:
         """Protect later changes (`core/dumps/later_changes.py`). The response has no verdicts."""
-        if request.roll_back:
-            self._view.require_level(ROLL_BACK_LEVEL, "a roll-back")
         response = RestoredKeys([], request.before_ms)
         may_undo = request.roll_back or request.replace or self._restores_missing_keys(request)
-        if request.completes or not may_undo or self._view.level < ROLL_BACK_LEVEL:
+        if request.completes or not may_undo:
             return response
         now_ms = self._restorer.confirmed_now_ms()
         hold = TombstoneHold.read(self._view.facts.get).extended(now_ms)

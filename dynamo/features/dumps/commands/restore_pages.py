@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.client.errors import Refused, Unavailable
+from dynamo.client.errors import Unavailable
 from dynamo.commands.printing import as_one_line
 from dynamo.commands.progress import ProgressLine
 from dynamo.core.dumps.tombstone_hold import RENEWAL_MS
@@ -168,12 +168,6 @@ class RestoreRun:
             response = await client.post("/admin/restore/keys", request, RestoredKeys)
         except Unavailable:  # a node that has just started may not have the cluster time yet
             response = await self._send(client, request)
-        except Refused as error:
-            if error.status == 404:
-                error.add_note(
-                    "The node may run an older release. Pass --node with a node that is upgraded."
-                )
-            raise
         self.generations = response.generations
         self.is_continued = response.is_continued
         if response.before_ms is not None:

@@ -96,7 +96,6 @@ def routes() -> Iterator[HttpRoute]:
                 "What happened to each processed key. Keys at the end of the page may remain"
                 " unprocessed."
             ),
-            "409": response_ref("LevelTooLow"),
         },
         needs=_RESTORES,
         body=_BODY,
@@ -113,7 +112,6 @@ def routes() -> Iterator[HttpRoute]:
                 "The outcome for each processed key. Keys at the end of the page may remain"
                 " unprocessed."
             ),
-            "409": response_ref("LevelTooLow"),
         },
         needs=_RESTORES,
         body=_BODY,

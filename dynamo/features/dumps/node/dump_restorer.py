@@ -26,7 +26,6 @@ from dynamo.core.cluster.levels import RESTORE_START_LEVEL
 from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
-from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.verdicts import FINAL_VERDICTS, OUTCOMES, Outcome, Verdict, verdict_of_update
 from dynamo.core.encoding.codec import clock_of, decode_siblings
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -161,7 +160,7 @@ class DumpRestorer:
 
     async def record_completion(self, request: RestoreKeysRequest, selection: KeySelection) -> None:
         """Remember that this cluster has had the keys of a dump (`../rules/origins.py`)."""
-        if not selection.prefix and self._view.level >= ROLL_BACK_LEVEL:
+        if not selection.prefix:
             fact = completed_restore_fact(request.origin, selection, request.dumped_ms)
             await self.publish(fact)
 

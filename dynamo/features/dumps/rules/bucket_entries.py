@@ -64,7 +64,7 @@ def effective_properties(properties: Properties) -> Given:
     is_set = {
         "dw": properties.dw_is_set,
         "rw": properties.rw is not None,
-        "allow_mult": properties.allow_mult_is_set or not properties.has_causal_default,
+        "allow_mult": properties.allow_mult_is_set,
     }
     return {name: value for name, value in properties.everything.items() if is_set.get(name, True)}
 

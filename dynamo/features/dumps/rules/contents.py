@@ -301,8 +301,7 @@ class RestorePageRequest(Struct, frozen=True):
     Attributes:
         undelete: also restore keys that the cluster knows as deleted.
         pieces: the chunks of the keys' large collections, as in `DumpPage`.
-        replace: whether the dump wins a conflict with a live key. None, which `dynamo import` of
-            0.13.0 sends with chunks, means False.
+        replace: whether the dump wins a conflict with a live key.
     """
 
     origin: DumpOrigin
@@ -310,7 +309,7 @@ class RestorePageRequest(Struct, frozen=True):
     states: _Column
     undelete: bool = False
     pieces: _Pieces = field(default_factory=list)
-    replace: bool | None = False
+    replace: bool = False
 
 
 class RestoreKeysRequest(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -65,7 +65,7 @@ class OutlineReader:
             DeadlineExceeded: no primary has answered in time. A value would take even longer.
         """
         nodes = [node for node in self._view.primaries(key) if node in self._view.reachable]
-        if not nodes or self._view.level < ReadOutlines.level:
+        if not nodes:
             return []
         began_s = self._loop.time()
         answers = [self._ask(node, key) for node in nodes]

@@ -6,14 +6,17 @@ that, so each node asks. A gateway that has not yet answered may hold any hint.
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Final
+
+import msgspec
 
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import NodeId
+from dynamo.core.reports.local_copies import Hints
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.hint_targets import targets_in_reply
-from dynamo.rpc.messages.reports import AskReport
+from dynamo.rpc.messages.reports import AskReport, ReportReply
 
 CHECK_INTERVAL_S: Final = 5.0
 """Also gives the writes that were routed to a former storage node the time to arrive."""
@@ -46,8 +49,11 @@ class EmptyGateways:
         if self._has_changed.is_set():
             return
         for node, reply in replies.items():
-            if (targets := targets_in_reply(reply)) is not None:
-                self.nodes = self.nodes - {node} if targets else self.nodes | {node}
+            if isinstance(reply, ReportReply):  # unlike `FindHints`, a report covers all buckets
+                with suppress(msgspec.DecodeError):
+                    report = msgspec.json.decode(reply.body, type=Hints)
+                    has_hints = any(kept.hints for kept in report.hints)
+                    self.nodes = self.nodes - {node} if has_hints else self.nodes | {node}
 
     def _on_placement(self) -> None:
         epoch = self._view.ring.epoch

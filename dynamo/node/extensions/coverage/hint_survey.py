@@ -39,10 +39,7 @@ from dynamo.core.reports.wording import list_nodes, subject_and_verb
 from dynamo.errors import DeadlineExceeded, NotReady, QuorumError
 from dynamo.node.calls import call_all
 from dynamo.node.extensions.coverage.scans import ListingContext
-from dynamo.node.peers.hint_targets import targets_in_reply
-from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.hints import FindHints, HintsFound
-from dynamo.rpc.messages.reports import AskReport
 
 WAIT_S_MAX: Final = 1.0
 """The longest wait for handoff, which is cheaper than searching the hints of every partition.
@@ -127,7 +124,6 @@ class HintSurvey:
         self._began_s = coverage.clock_s()
         self._elapsed_s = 0.0
         self._was_hurried = False
-        self._has_find_hints = view.level >= FindHints.level
         # Leaving nodes and new gateways may hold hints too.
         self._members = placement.replica_nodes.union(
             node
@@ -140,15 +136,13 @@ class HintSurvey:
     @property
     def may_overlap_first_page(self) -> bool:
         """Whether the replies are likely to show that there have been no hints."""
-        return self._has_find_hints and self._members <= self._view.reachable
+        return self._members <= self._view.reachable
 
     async def ask(self, *, waits: bool = False) -> _Replies:
         """Ask the reachable nodes that may still have hints. With `waits`, they deliver first."""
         coverage = self._coverage
         view = self._view
-        request: Request[Any] = AskReport("hints", b"")
-        if self._has_find_hints:
-            request = FindHints(coverage.prefix, round(1000 * ROUND_S) if waits else 0)
+        request = FindHints(coverage.prefix, round(1000 * ROUND_S) if waits else 0)
         nodes = [
             node
             for node in sorted(self._members & view.reachable)
@@ -225,7 +219,8 @@ class HintSurvey:
     def _record(self, replies: _Replies) -> None:
         """Hints that a node stores after its first reply belong to later writes."""
         for holder, reply in replies.items():
-            if (targets := targets_in_reply(reply)) is not None:
+            if isinstance(reply, HintsFound):
+                targets = set(reply.targets)
                 self._targets_by_holder[holder] = (
                     self._targets_by_holder.get(holder, targets) & targets
                 )

@@ -71,7 +71,6 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.work_budget import BYTES_PER_STEP
-from dynamo.rpc.messages.coverage import FindRowsInReverse
 
 log = logging.getLogger(__name__)
 
@@ -214,14 +213,11 @@ class KeyLister(Part):
 
         Raises:
             BadRequest: too many rows share a long prefix to be sorted.
-            LevelTooLow: the query is in reverse, and the cluster has not been upgraded.
             QuorumError: too few nodes answer, and `completeness` is None.
             NotReady: pending hints cannot be searched, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
-        if query.reverse:
-            self._view.require_level(FindRowsInReverse.level, "a query in reverse order")
         coverage = self.new_context(query.bucket, quorum, conflicts, timeout_s, completeness)
 
         def find(range_query: RangeQuery, context: ListingContext) -> _Pages:

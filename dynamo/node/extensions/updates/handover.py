@@ -15,7 +15,6 @@ from dynamo.core.cluster.placement import Replicas
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import NodeId
 from dynamo.errors import BallotTooLow, DynamoError, StaleEpoch
-from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
@@ -34,13 +33,11 @@ class CoordinatorHandover:
         self,
         ctx: NodeContext,
         view: ClusterView,
-        send: Send,
         winners: LastConditionalWrites,
         takeover: TakeoverGuard,
     ) -> None:
         self._clock_s = ctx.clock_s
         self._view = view
-        self._send = send
         self._winners = winners
         self._takeover = takeover
         self._replicas: Sequence[Replicas] = ()
@@ -97,26 +94,14 @@ class CoordinatorHandover:
         """Ask each former coordinator for its last winner.
 
         This comes before the read, so that overlapping quorums find a winner that has ended. A
-        silent coordinator is skipped only by a sloppy write, or by one whose term fences it off.
-
-        Raises:
-            BallotTooLow: one does not answer, so the request must begin again.
+        silent coordinator is skipped, since a strict condition's term fences it off, and a sloppy
+        condition allows several winners.
         """
         if not (nodes := self.former_coordinators(request.encoded)):
             return []
         requests = dict.fromkeys(nodes, ReadLastWinner(request.encoded, self._view.ring.epoch))
-        is_strict = not request.write.sloppy and request.is_unfenced_conditional_write
-        if is_strict:
-            replies = await call_all(self._send, requests, until_s - self._clock_s())
-        else:
-            replies = await self._takeover.call_unless_silent(requests, until_s)
-        winners = []
-        for node, reply in replies.items():
-            if not isinstance(reply, DynamoError):
-                winners.append(reply)
-            elif is_strict:
-                raise BallotTooLow(f"former coordinator {node} is not responding: {reply}")
-        return winners
+        replies = await self._takeover.call_unless_silent(requests, until_s)
+        return [reply for reply in replies.values() if not isinstance(reply, DynamoError)]
 
     async def merge_former_winner(
         self, request: AnyUpdateRequest, winner: LastWinnerReply, until_s: float

@@ -118,7 +118,7 @@ class QuorumRead(QuorumOperation[Siblings], kw_only=True):
         differ: two clocks were different at some time.
         is_late: a check is waiting for one of its replicas, and must hear of any progress.
         promised: for a linearizable read, the highest Paxos term and floor of the nodes that have
-            answered; None if one of them has not reported its promises.
+            answered; None if a malformed reply has omitted them.
         reserve_for_value: returns whether there is memory to fetch a large value from a peer.
     """
 

@@ -93,10 +93,9 @@ class Client:
         await self._site.ask(self._site.choose_node(self._rng, self._regions), "POST", path)
 
     async def read(self, route=None):
-        """Returns None if the read has failed, or may predate the contexts of missing keys."""
+        """Returns None if the read has failed."""
         route = route or self._rng.choice(self._plan.routes)
         query = "r=1" if "r=1" in self._query else ""
-        has_default_policy = self._site.has_default_policy
         read = Read(step="read", how=f"{route} {query}", began_s=self._site.now_s())
         if route == "bulk":
             reply = await self._send_in_bulk(read, "get", query, {})
@@ -107,7 +106,7 @@ class Client:
             return None
         read.ended_s = self._site.now_s()
         self._key.reads.append(read)
-        return read if read.context or has_default_policy else None
+        return read
 
     async def _earlier_read(self):
         usable = [read for read in self._key.reads if read.context]
@@ -170,7 +169,6 @@ class Client:
             seen=seen,
             is_conditional=bool(condition),
             has_session=bool(self._session),
-            is_old=not self._site.has_default_policy,
         )
         self._key.writes.append(write)
         return write, route

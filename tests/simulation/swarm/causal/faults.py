@@ -62,7 +62,7 @@ class Faults:
             if period.is_partition and is_within and len(sides) == 1:
                 write.side = (number, sides.pop())
         is_minor = fault == "region_cut" or (fault in CALM_FAULTS and not is_at_faulty_node)
-        write.is_calm = not write.is_old and (is_minor or not has_met_fault)
+        write.is_calm = is_minor or not has_met_fault
         # An overwrite that a fault interrupts may compete by time, although few primaries have it.
         is_complete = write.is_acknowledged and not meets_onset
         write.spread_s = write.ended_s if is_complete else write.settled_s

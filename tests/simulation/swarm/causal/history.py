@@ -67,7 +67,6 @@ class Write(Request):
     Attributes:
         seen: the values that its context or ETag stands for; None for an overwrite.
         expires: its TTL ends before the key is checked.
-        is_old: it began at the previous feature level, where the newest write wins.
         side: a partition that lasted throughout, and the side of it that the write was sent to.
         spread_s: from then on, every read of most primaries in its region finds it.
         settled_s: from then on, every replica has it.
@@ -78,19 +77,16 @@ class Write(Request):
     is_conditional: bool = False
     has_session: bool = False
     expires: bool = False
-    is_old: bool = False
     side: tuple[int, bool] | None = None
     spread_s: float = math.inf
     settled_s: float = math.inf
 
     def __str__(self):
         seen = "" if self.seen is None else f" over {sorted(self.seen)}"
-        return self.describe(f"{self.value}{seen}{' at the previous level' * self.is_old}")
+        return self.describe(f"{self.value}{seen}")
 
     def may_replace(self, other):
         """Whether the policy allows this write to remove the value of another."""
-        if self.is_old:
-            return other.began_s <= self.settled_s
         if self.seen is not None:
             return other.value in self.seen
         if self.side and other.side and not self.has_session:
@@ -107,8 +103,7 @@ class Write(Request):
             # A later attempt stores the value again, if a client has replaced an earlier one.
             return other.value in self.seen and len(other.nodes) == 1
         if other.settled_s <= self.began_s:
-            is_delete = self.value is None and not self.is_old
-            return self.is_calm or is_delete
+            return self.is_calm or self.value is None
         return (
             self.is_calm
             and not self.is_conditional  # its read has the client's quorum
@@ -190,5 +185,5 @@ def _lost(writes, final):
         accounted += [write for write in missing if successor.may_replace(write)]
         missing = [write for write in missing if write not in accounted]
     for write in missing:
-        if write.is_acknowledged and not write.is_old:
+        if write.is_acknowledged:
             yield f"{write.value} is missing, and nothing may have replaced it"

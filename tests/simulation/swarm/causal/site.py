@@ -4,10 +4,9 @@ import asyncio
 from itertools import count
 
 from chaos.simulation.world import World, until
-from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.simulation.regions.globe import Globe
 from tests.simulation.support.checks import Violation
-from tests.simulation.support.upgrades import at_previous_level, levels
+from tests.simulation.support.upgrades import at_previous_level
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.simulation.swarm.onset.trial import wait_for_recovery
 
@@ -36,11 +35,6 @@ class Site:
         self.new_value = count(1).__next__
         self._plan = plan
         self._ports = {}
-
-    @property
-    def has_default_policy(self):
-        """Whether all nodes have reached the feature level of the default policy."""
-        return all(levels(world) == {LEVEL_MAX} for world in self.worlds.values())
 
     async def start(self):
         start = at_previous_level if self._plan.starts_at_previous_level else World.start_all

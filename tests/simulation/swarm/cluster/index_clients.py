@@ -28,7 +28,6 @@ from dynamo.core.queries.rows import decode_row_term, key_name_in_row
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.node.requests.scope import RequestScope
-from dynamo.rpc.messages.coverage import FindRowsInReverse
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.calm import request_with_retries
 from tests.simulation.support.checks import Violation
@@ -145,7 +144,7 @@ class Seekers:
         if field:
             query = term_query(bucket, field.encode(), str(first).encode(), str(last).encode())
         rows, wanted, rest = [], rng.choice([None, None, 1, 3]), query
-        if self._directions.random() < 0.5 and self._supports_reverse():
+        if self._directions.random() < 0.5:
             query = rest = query._replace(reverse=True)
 
         async def page(node):
@@ -166,11 +165,6 @@ class Seekers:
             (kind(decode_row_term(query.field, r)), key_name_in_row(query.field, r).decode())
             for r in (reversed(rows) if query.reverse else rows)
         ]
-
-    def _supports_reverse(self):
-        world = self._world
-        serving = [name for name in world.names if world.machines[name].is_serving]
-        return all(world.node(name).view.level >= FindRowsInReverse.level for name in serving)
 
     async def _seek(self, rng):
         field = rng.choice([*TERMS, ""])

@@ -7,6 +7,6 @@ from tests.planted.condition_bugs import conditions_are_not_fenced
 
 @pytest.fixture
 def without_terms():
-    """Strict conditions rely on the handover and on claims, as they do at feature level 12."""
+    """Strict conditions rely on the handover and on claims alone, as sloppy ones do."""
     with conditions_are_not_fenced():
         yield

@@ -3,17 +3,13 @@
 import asyncio
 from dataclasses import replace
 from itertools import permutations
-from unittest.mock import AsyncMock
 
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.rebalancing.changes import MembershipChanges
-from dynamo.errors import DeadlineExceeded
-from dynamo.node.extensions.updates import handover
 from dynamo.node.extensions.updates.rivals import RivalCoordinators
-from dynamo.node.requests.reads.session_search import SessionSearch
 from tests.planted import condition_bugs as bugs
 from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
@@ -154,14 +150,6 @@ def race_with_a_paused_former_coordinator(seed, unreached=()):
     return in_world(seed, SLOW_LINKS, scenario)
 
 
-@pytest.mark.usefixtures("without_terms")
-@pytest.mark.parametrize("seed", range(4))
-def test_strict_write_waits_for_paused_former_coordinator(seed):
-    statuses = race_with_a_paused_former_coordinator(seed)
-    assert [204, 412] in statuses
-    assert [204, 204] not in statuses
-
-
 @pytest.mark.parametrize("seed", range(4))
 def test_term_fences_off_a_paused_former_coordinator(seed):
     statuses = race_with_a_paused_former_coordinator(seed)
@@ -169,24 +157,9 @@ def test_term_fences_off_a_paused_former_coordinator(seed):
     assert all(race.count(204) <= 1 for race in statuses)
 
 
-@pytest.mark.usefixtures("without_terms")
-@pytest.mark.parametrize("seed", range(4))
-def test_only_one_conditional_write_succeeds_when_replica_lookup_times_out(monkeypatch, seed):
-    async def ask_after_the_winner_has_ended(*arguments, ask=handover.call_all):
-        await asyncio.sleep(1.8)
-        return await ask(*arguments)
-
-    search = AsyncMock(side_effect=DeadlineExceeded)
-    monkeypatch.setattr(SessionSearch, "search_this_region", search)
-    monkeypatch.setattr(handover, "call_all", ask_after_the_winner_has_ended)
-    statuses = race_with_a_paused_former_coordinator(seed, unreached=["n1"])
-    assert [204, 412] in statuses
-    assert [204, 204] not in statuses
-
-
 @pytest.fixture
 def without_claims(monkeypatch):
-    """Claims would mask handover bugs, but 0.6.0 sends none, so the handover must work alone."""
+    """Claims would mask the bugs that are planted in the handover."""
     monkeypatch.setattr(RivalCoordinators, "rivals_of", lambda *_: set())
 
 

@@ -51,7 +51,7 @@ def change(kept: PropertyRegistry, bucket: Bucket, changes: dict[str, object]) -
 def test_untyped_bucket_has_riak_defaults() -> None:
     properties = of(registry(), PLAIN)
     assert properties.everything == DEFAULTS
-    assert properties.conflicts is Conflicts.LATEST
+    assert properties.conflicts is Conflicts.CAUSAL
     assert properties.read_quorum() == ReadQuorum(n=3, r=2)
     assert properties.write_quorum() == WriteQuorum(n=3, w=2, dw=2)
 

@@ -67,7 +67,6 @@ def test_replicas_are_separated_when_members_report_shared_machine():
 def test_node_that_clears_machine_setting_becomes_its_own_machine():
     placement = on_machines(6, 3)
     assert next_of(surveyed(placement, n4={"seat": SEAT})).machines["n4"] == "n4"
-    assert next_of(surveyed(placement, n4={"seat": SEAT, "awaits_level": True})) is None
 
 
 def test_gateway_does_not_set_zone_of_its_machine():

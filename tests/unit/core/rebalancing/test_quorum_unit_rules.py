@@ -9,7 +9,6 @@ from dynamo.core.cluster.placement import PlacementMember, QuorumUnit
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, MoveProgress, SpreadStage
 from dynamo.core.rebalancing.quorum_unit import (
-    changeover_warnings,
     have_all_reached,
     is_due_to_count_machines,
     with_justified_unit,
@@ -91,10 +90,3 @@ def test_changeover_needs_the_setting_of_every_member(last):
     if last != "silent":
         reports["n3"] = replace(default, wants_machine_quorums=last == "machine")
     assert is_due_to_count_machines(ClusterMoveProgress(placement, reports)) == (last == "machine")
-
-
-@pytest.mark.parametrize(("layout", "is_warned"), [("aabb", True), ("aaa", False), ("abc", False)])
-def test_upgrade_announces_the_changeover_only_where_it_matters(layout, is_warned):
-    placement = placement_on(layout)
-    assert not changeover_warnings(placement)
-    assert bool(changeover_warnings(replace(placement, quorum_unit=QuorumUnit.NODE))) == is_warned

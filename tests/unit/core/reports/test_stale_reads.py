@@ -12,7 +12,6 @@ OBSTACLES = {
     "handoff_disabled": ("disabled on n2", "`hinted_handoff` on n2"),
     "disabled": ("disabled on n2", "`hints_before_reads` on n2"),
     "disabled_on_target": ("hints for n3", "`hints_before_reads`"),
-    "n_val_raised": ("increase of `n_val`", "`r=all`"),
 }
 HEALTHY = situation().nodes
 

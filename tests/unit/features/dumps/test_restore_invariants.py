@@ -57,8 +57,7 @@ class Case:
 
 
 def new_cluster(defaults=None):
-    registry = PropertyRegistry({}, defaults or {}, shows_built_in=True)
-    return registry
+    return PropertyRegistry({}, defaults or {}, shows_built_in=True)
 
 
 def with_properties(registry, name, given):
@@ -179,7 +178,9 @@ def strengths(properties):
         "linearizable reads": properties.linearizable_reads is not False,
         "ordered keys": not properties.independent_keys,
         "consistent": properties.consistent,
-        "conflicts": ["LAST_WRITE_WINS", "LATEST", "SIBLINGS"].index(properties.conflicts.name),
+        "conflicts": ["LAST_WRITE_WINS", "LATEST", "CAUSAL", "SIBLINGS"].index(
+            properties.conflicts.name
+        ),
         "lifetime": properties.default_lifetime.ttl_s or float("inf"),
         "jitter": -properties.default_lifetime.jitter,
         "eviction": -EVICTIONS.index(properties.eviction),
@@ -244,20 +245,13 @@ def test_reset_bucket_is_restored_only_if_it_keeps_siblings_as_in_the_dump(offse
                 assert keeps_siblings(after) == keeps_siblings(dumped)
 
 
-def at_level_13(defaults=None):
-    registry = new_cluster(defaults)
-    registry.enable_causal_default()
-    return registry
-
-
 @pytest.mark.parametrize(
     ("source", "target", "is_refused"),
     [
-        (new_cluster(), at_level_13(), False),
-        (new_cluster(), at_level_13({"allow_mult": False}), False),
-        (at_level_13(), at_level_13(), False),
-        (at_level_13({"allow_mult": False}), at_level_13(), False),
-        (at_level_13(), at_level_13({"allow_mult": False}), True),
+        (new_cluster({"allow_mult": False}), new_cluster({"allow_mult": False}), False),
+        (new_cluster(), new_cluster(), False),
+        (new_cluster({"allow_mult": False}), new_cluster(), False),
+        (new_cluster(), new_cluster({"allow_mult": False}), True),
     ],
 )
 def test_restore_is_refused_only_if_it_would_hide_conflicts(source, target, is_refused):
@@ -271,6 +265,6 @@ def test_explicit_latest_policy_is_restored_only_to_an_empty_bucket(has_keys):
     name = Bucket(b"default", b"b")
     source = with_properties(new_cluster(), name, {"allow_mult": False})
     occupied = {name, Bucket(b"default", b"")} if has_keys else set()
-    registry, restored = restore(Case(source, at_level_13(), [name], occupied, KeySelection()))
+    registry, restored = restore(Case(source, new_cluster(), [name], occupied, KeySelection()))
     assert restored == [name]
     assert registry.properties_of(name).conflict_policy == ("causal" if has_keys else "latest")

@@ -260,12 +260,3 @@ async def test_consistent_bucket_has_ranges(client):
     for key in "ab":
         await store(client, key, path="/types/strong/buckets/b")
     assert await paged(client, "reverse=true", "/types/strong/buckets/b") == ["ba"]
-
-
-async def test_reverse_requires_feature_level_13(node, client):
-    await store(client, "a")
-    node.view.level = 12
-    assert await paged(client, "") == ["a"]
-    for path in ("bulk/range?", "index/$key/a/b?", "index/$key/a/b?stream=true&"):
-        response = await client.get(f"{B}/{path}reverse=true")
-        assert (response.status, "dynamo cluster upgrade" in response.text) == (409, True)

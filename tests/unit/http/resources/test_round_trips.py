@@ -11,13 +11,7 @@ from uuid import UUID
 import pytest
 from msgspec import Raw
 
-from dynamo.api.bulk import ObjectPut
-from dynamo.core.buckets.properties import NO_OPTIONS, Properties
-from dynamo.core.buckets.property_rules import DEFAULTS
 from dynamo.core.bulk.transfers import RedisWrite, RedisWriteBatch
-from dynamo.core.cluster.levels import LEVEL_MIN
-from dynamo.core.values import Value
-from dynamo.errors import BadRequest
 from dynamo.features.dumps.rules.contents import encode
 from tests.search import sized
 from tests.simulation.round_trips.crossed import FEATURE
@@ -198,14 +192,6 @@ async def test_permanent_entry_stays_permanent_in_another_bucket(client, write):
 async def test_permanent_entry_is_rejected_with_a_ttl_in_the_query(client, write):
     entry = {"value": "x", "ttl_s": 0, "modified_at_ms": 1}
     assert "remove one" in await write(client, CACHE, entry, "?ttl_s=60")
-
-
-def test_entry_without_a_ttl_is_rejected_while_the_previous_release_may_have_sent_it():
-    properties = Properties.from_checked({**DEFAULTS, "ttl_s": 1000}, rw_is_set=False)
-    put = ObjectPut(b"k", Value(body=b"x"), is_sent_back=True)
-    with pytest.raises(BadRequest, match="ambiguous"):
-        put.own_options(NO_OPTIONS, properties, LEVEL_MIN)
-    assert put._replace(ttl_s=0).own_options(NO_OPTIONS, properties, LEVEL_MIN).ttl_s == 0
 
 
 @pytest.mark.parametrize("write", WRITERS)
