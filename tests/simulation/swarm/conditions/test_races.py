@@ -118,11 +118,8 @@ def test_race_has_one_winner_when_rebalance_changes_coordinator(seed):
     assert not clients.failed_writes
 
 
-def race_with_a_paused_former_coordinator(seed, unreached=()):
-    """The statuses of pairs of strict writes, one from before a move's end and one from after.
-
-    After its pause, the requests of the former coordinator do not reach the nodes `unreached`.
-    """
+def race_with_a_paused_former_coordinator(seed):
+    """The statuses of pairs of strict writes, one from before a move's end and one from after."""
 
     async def scenario(world):
         def create(node, number):
@@ -138,8 +135,6 @@ def race_with_a_paused_former_coordinator(seed, unreached=()):
             puts.append(create("n5", len(puts)))
             await asyncio.sleep(0.004)
         world.pause("n5")
-        for name in unreached:
-            world.network.cut_stream(world.network.streams("n5", name)[0], Cut.DROP)
         await asyncio.sleep(0.2)
         races = [(put, create("n1", number)) for number, put in enumerate(puts) if not put.done()]
         await asyncio.sleep(1.3)
@@ -164,15 +159,17 @@ def without_claims(monkeypatch):
 
 
 @pytest.mark.usefixtures("without_hedging", "without_claims", "without_terms")
-def test_two_writes_win_if_the_former_coordinator_is_not_asked():
-    assert [204, 204] not in race_with_a_paused_former_coordinator(0)
-    with bugs.former_coordinator_is_not_asked():
-        assert [204, 204] in race_with_a_paused_former_coordinator(0)
+@pytest.mark.parametrize("seed", range(4, 8))
+def test_handover_alone_keeps_one_winner_while_the_nodes_respond(seed):
+    assert not race_through_moves(seed).violations
 
 
 @pytest.mark.usefixtures("without_hedging", "without_claims", "without_terms")
-def test_two_writes_win_if_the_former_coordinator_still_decides():
-    with bugs.former_coordinator_still_decides():
+@pytest.mark.parametrize(
+    "bug", [bugs.former_coordinator_is_not_asked, bugs.former_coordinator_still_decides]
+)
+def test_two_writes_win_if_a_handover_rule_is_broken(bug):
+    with bug():
         runs = map(race_through_moves, range(4, 24))
         assert any(one.rule == "winners" for clients in runs for one in clients.violations)
 
