@@ -286,6 +286,7 @@ class ObjectPuts(ObjectWrites):
     ) -> PutResult:
         view = None
         if return_object:
+            self._refresh_policy(request)
             key_hash = key_hash_for(request.key)
             view = object_view_of(
                 request.state, request.conflicts, self._cluster_ms, key_hash=key_hash

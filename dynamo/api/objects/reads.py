@@ -145,6 +145,7 @@ class ObjectReads:
     ) -> ObjectView:
         """The object that a finished `read` found. With `is_counted`, counts a hit or a miss."""
         if view is None:
+            self._refresh_policy(request)
             view = object_view_of(
                 request.state,
                 request.conflicts,
@@ -189,10 +190,22 @@ class ObjectReads:
                 self._counters.read_expired += 1
         return view
 
+    def _refresh_policy(self, request: KeyRequest[Any]) -> None:
+        """Stop hiding siblings if the bucket has begun to show them since the request started.
+
+        They may have been written under the new policy. The view's context covers them, so the
+        client's next write would replace values that nobody has seen.
+        """
+        if request.conflicts in _WITHOUT_SIBLINGS and len(request.state) > 1:
+            properties = self._node.view.properties.properties_of(request.key[:2])
+            if properties is not None:
+                request.conflicts = properties.conflicts
+
     async def _read_in_steps(self, request: KeyRequest[Any]) -> ObjectView:
         return self.view_of_finished_read(request, await self.read_uncounted(request))
 
     async def read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
+        self._refresh_policy(request)
         seen = request.state, request.conflicts, self._synchronised_now_ms, not request.primaries
         if request.query_results is not None or request.size_bytes <= VALUE_BYTES:
             return object_view_of(*seen, request.query_results, key_hash_for(request.key))

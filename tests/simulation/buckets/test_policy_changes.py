@@ -15,6 +15,7 @@ from dynamo.node.calls import await_commit
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.tombstones.hidden_values import SWEEP_REQUEST
 from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.one_object import context_in, read, write
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
 from tests.simulation.swarm import runner
@@ -101,6 +102,36 @@ def test_sibling_survives_delete_by_node_with_stale_policy(is_default):
         for is_allowed in (True, False, True):
             await allow_mult(world, "n2", is_allowed)
             assert await bodies(world) == [b"kept"]
+
+
+@pytest.mark.parametrize("size_bytes", [1, 2**20])
+@pytest.mark.parametrize("is_default", [True, False])
+def test_read_in_flight_shows_siblings_written_after_policy_change(is_default, size_bytes):
+    """Its context covers all siblings, so the client's next write would remove a hidden one."""
+    written = [b"a" * size_bytes, b"b" * size_bytes]
+
+    @story
+    async def _(world):
+        await allow_mult(world, "n1", False)
+        context = context_in(await read(world, "n1", KEY))
+        may_start = asyncio.Event()
+
+        async def delayed_read(api):
+            request = api.objects.get(KEY, RequestOptions(r=3), RequestScope(60))
+            await may_start.wait()
+            return await request
+
+        reading = asyncio.create_task(world.ask("n1", delayed_read))
+        await asyncio.sleep(0.1)
+        if is_default:
+            await world.ask("n1", lambda api: api.buckets.reset_properties(BUCKET))
+            await asyncio.sleep(3)
+        else:
+            await allow_mult(world, "n1", True)
+        for node, body in zip(("n2", "n3"), written, strict=True):
+            await write(world, node, KEY, body, context=context, w=3)
+        may_start.set()
+        assert sorted(value.body for _, value in (await reading).values) == written
 
 
 def test_scrub_allows_collection_of_tombstone_with_no_recorded_conflict_policy():
