@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
@@ -11,17 +12,20 @@ from chaos.simulation.world import WorldOptions
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome
 from dynamo.core.reports.sampling import SAMPLE_EVERY
+from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import DeadlineExceeded, QuorumError
 from dynamo.node.requests.observers import NOTABLE_PER_S_MAX
 from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.copies import primaries
+from tests.simulation.support.one_object import write
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
 KEY = key_of("k")
 R1, R3, W3 = ReadQuorum(n=3, r=1), ReadQuorum(n=3, r=3), WriteQuorum(n=3, w=3)
+IF_ABSENT = Condition(if_none_match=("*",))
 CALM = WorldOptions(weather=LatencyProfile(spike_share=0))
 
 
@@ -53,6 +57,33 @@ def test_read_learns_newer_epoch_from_rejecting_replica():
         epoch = advance(world.node("n2"))
         assert len(await get(world, "n1", KEY, R3)) == 1
         assert {node.ring.epoch for node in world.running_nodes()} == {epoch}
+
+    in_world(1, CALM, scenario)
+
+
+def test_conditional_write_at_stalled_disk_is_handed_over_in_newer_epoch():
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        first, *others = primaries(world.node("n1"), KEY)
+        world.machines[first].stall_s = lambda: 0.3
+        for name in others:
+            advance(world.node(name))
+        assert await write(world, first, KEY, b"x", IF_ABSENT)
+
+    in_world(1, CALM, scenario)
+
+
+def test_conditional_write_is_handed_over_if_its_coordinator_starts_lagging_meanwhile():
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        first = primaries(world.node("n1"), KEY)[0]
+        world.machines[first].stall_s = lambda: 0.3
+        writing = asyncio.create_task(write(world, first, KEY, b"x", IF_ABSENT))
+        await asyncio.sleep(0.02)
+        with patch.object(world.node(first).view, "lagging", {first}):
+            assert await writing
 
     in_world(1, CALM, scenario)
 

@@ -11,9 +11,8 @@ the first stand-in. Once it is sent it cannot be offered to another node, which 
 second time. So the nodes are probed first, and silent ones are skipped (`takeover.py`).
 """
 
-from contextlib import suppress
 from functools import partial
-from itertools import dropwhile, takewhile
+from itertools import takewhile
 
 from dynamo.core.cluster.preference_list import Route, Slot
 from dynamo.core.datatypes.versions import pack
@@ -27,7 +26,11 @@ from dynamo.node.extensions.updates.takeover import TakeoverGuard
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.phases import QUEUED
-from dynamo.node.requests.writes.forwarder import WriteForwarder, primaries_before_me
+from dynamo.node.requests.writes.forwarder import (
+    BuildForwardMessage,
+    WriteForwarder,
+    primaries_before_me,
+)
 from dynamo.rpc.messages.replicas import ForwardUpdate
 
 
@@ -117,27 +120,34 @@ class UpdateForwarder:
         if self._view.reachable.issuperset(earlier) and not request.attempt.has_bypassed_primary:
             return False
         later = [node for node in primaries[len(earlier) + 1 :] if node in self._view.reachable]
+        return await self._offer(request, later, route, partial(to_message, is_relay=True))
+
+    async def _offer(
+        self,
+        request: AnyUpdateRequest,
+        nodes: list[NodeId],
+        route: Route,
+        build_message: BuildForwardMessage | None = None,
+    ) -> bool:
+        """Offer an update to these nodes, and make it start over if the placement has changed."""
         try:
-            return await self._forwarder.forward_to_any(
-                request, later, route, partial(to_message, is_relay=True)
-            )
+            return await self._forwarder.forward_to_any(request, nodes, route, build_message)
         except StaleEpoch:
             await self._epochs.wait_for_newer_placement(route, request.deadline_s)
             raise BallotTooLow from None
 
     async def offer_to_other_primaries(self, request: AnyUpdateRequest, route: Route) -> bool:
-        """Offer an update that this node cannot coordinate to the later primaries.
+        """Offer an update that this node cannot coordinate to the other primaries.
 
         Only the node that received the update from the client may do so, or the update could go
         round in a circle. Returns False if certainly no primary has tried the update.
         """
-        later = list(
-            dropwhile(self._ctx.me.__ne__, self._view.sort_lagging_last(route.preference.primaries))
-        )[1:]
-        nodes = [node for node in later if node in self._view.reachable]
-        with suppress(StaleEpoch):
-            return await self._forwarder.forward_to_any(request, nodes, route)
-        return False
+        primaries = self._view.sort_lagging_last(route.preference.primaries)
+        earlier = list(takewhile(self._ctx.me.__ne__, primaries))
+        later = primaries[len(earlier) + 1 :]
+        # The earlier ones have had their turn, unless the ranking has changed in the meantime.
+        nodes = [node for node in (*later, *earlier) if node in self._view.reachable]
+        return await self._offer(request, nodes, route)
 
     async def relay(self, request: AnyUpdateRequest, route: Route, sender: NodeId) -> None:
         """Relay an update to the primaries that rank before `sender`, which cannot reach them.
