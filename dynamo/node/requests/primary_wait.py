@@ -64,11 +64,12 @@ class PrimaryWait:
             self._probed_from_s = now_s
         self._serving = set()
         for node in sorted(pending):
+            # Writes in pieces wake no request, so the next probe's reply always has to.
+            responsive_at_s = detector.responsive_at_s(node)
             if self._ctx.slow_links.writes_in_pieces.get(node):
-                detector.responsive_at_s(node)  # so that the next probe's reply wakes the request
                 continue
             if node not in self._delivered_s:
-                if detector.responsive_at_s(node) < self._probed_from_s:
+                if responsive_at_s < self._probed_from_s:
                     continue
                 self._delivered_s[node] = now_s
             serves_from_s = self._delivered_s[node] + detector.serve_uncommitted_after_s

@@ -1,6 +1,7 @@
 """When a primary that has not acknowledged a write counts towards the majority rule."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.core.quorums.stragglers import ProbeLog
@@ -37,3 +38,20 @@ async def test_primary_counts_only_while_it_is_known_to_serve_the_write():
     assert is_waiting(0.26), "the probe may have overtaken a write that travels in pieces"
     ctx.slow_links.writes_in_pieces[N2] = 0
     assert is_waiting(0.27, pending={N3}), "its commit or connection has failed"
+
+
+async def test_delivered_write_is_still_woken_by_probes():
+    """Writes in pieces begin and end without notice, so only a probe's reply can wake the write."""
+    ctx = Replicas().context(N1, stopwatch_s=lambda: 0.0, hedge_delay_s=0.1)
+    detector = SimpleNamespace(
+        responsive_at_s=Mock(return_value=0.0),
+        silent_peers=SimpleNamespace(nodes=()),
+        watcher=IdleWatcher(),
+        serve_uncommitted_after_s=serve_uncommitted_after_s(0.1),
+    )
+    wait = PrimaryWait(ctx, detector, WriteQuorum(n=3, w=2), route(()).preference, until_s=1)
+    for pieces_count in (0, 0, 1, 0):
+        ctx.slow_links.writes_in_pieces[N2] = pieces_count
+        detector.responsive_at_s.reset_mock()
+        wait.track_delivery({N2})
+        detector.responsive_at_s.assert_called_with(N2)
