@@ -378,9 +378,11 @@ async def test_write_reports_whether_only_stand_ins_stored_it(me, storing, is_al
     for node in storing:
         replicas.answer(node, Done())
     await write.done
-    request = SimpleNamespace(is_at_stand_ins_only=False)
+    # These are the results of an earlier write of the same request.
+    request = SimpleNamespace(is_at_stand_ins_only=not is_alone, primary_acks=3)
     Writer.record_acks(SimpleNamespace(_ctx=write.ctx), request, write)
     assert request.is_at_stand_ins_only == is_alone
+    assert request.primary_acks == 0
 
 
 async def test_no_replica_is_replaced_after_time_limit() -> None:
