@@ -31,6 +31,13 @@ _OPERATION_BYTES = 256
 SLOW_COMMIT_S = 0.01
 
 
+def report_callback_failure(failure: Exception) -> None:
+    """Log the exception of a commit's callback, so that the caller can run the other callbacks."""
+    asyncio.get_running_loop().call_exception_handler(
+        {"message": "commit callback failed", "exception": failure}
+    )
+
+
 def fits_in_queue(queued_bytes: int, size: int, bytes_max: int) -> bool:
     """Whether a queue that holds `queued_bytes` takes a commit of this size.
 
@@ -188,7 +195,5 @@ class GroupCommitter(ABC):
                 self._bytes_written += commit.size - _OPERATION_BYTES * len(commit.batch)
             try:
                 commit.on_commit(error)
-            except Exception as failure:  # the other callbacks must still run
-                asyncio.get_running_loop().call_exception_handler(
-                    {"message": "on_commit callback failed", "exception": failure}
-                )
+            except Exception as failure:
+                report_callback_failure(failure)

@@ -42,6 +42,7 @@ from dynamo.core.versioning.actors import DotGenerator, RetiredActor
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import NoDiskSpace, StorageError, if_unused
 from dynamo.storage.chunks.store import ChunkStore
+from dynamo.storage.commits import report_callback_failure
 from dynamo.storage.dead_spans import DeadSpans
 from dynamo.storage.derived_tables import UNREAD, DerivedTable, ObjectChange
 from dynamo.storage.dropped_buckets import DroppedBuckets
@@ -623,7 +624,10 @@ class ObjectStore(ObjectReader):
     def _ended(self, commit: _Commit, error: StorageError | None) -> None:
         pending = self._pending
         for table_callback in commit.table_callbacks:
-            table_callback(error)
+            try:
+                table_callback(error)
+            except Exception as failure:
+                report_callback_failure(failure)
         for change in commit.changes:
             storage_key = change.storage_key
             if pending[storage_key][1] is commit:
@@ -640,17 +644,18 @@ class ObjectStore(ObjectReader):
         if self.on_stored is not None and error is None:
             for change in commit.changes:
                 if change.after:
-                    self.on_stored(change.key, change.after)
+                    try:
+                        self.on_stored(change.key, change.after)
+                    except Exception as failure:
+                        report_callback_failure(failure)
         outcome = error
         if error is not None and commit.may_be_definite and not commit.is_used:
             outcome = if_unused(error)
         for follower in commit.followers:
             try:
                 follower(outcome)
-            except Exception as failure:  # the other callbacks must still run
-                asyncio.get_running_loop().call_exception_handler(
-                    {"message": "commit callback failed", "exception": failure}
-                )
+            except Exception as failure:
+                report_callback_failure(failure)
             outcome = error  # only the writer's own outcome can be definite
         # A callback may refer back to the commit. As a reference cycle, it would keep the requests
         # alive until a garbage collection, which would then pause the node to free them all.

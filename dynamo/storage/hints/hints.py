@@ -24,7 +24,7 @@ from dynamo.core.hints.held_keys import HeldKeys
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.sizes import LARGE_STATE_BYTES_MIN, SPARE_ROOM_ROW_BYTES_MAX
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError, if_unused
-from dynamo.storage.commits import fits_in_queue
+from dynamo.storage.commits import fits_in_queue, report_callback_failure
 from dynamo.storage.engine import Engine, Operation, PutRow
 from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
@@ -496,7 +496,10 @@ class HintStore(HintReader):
             self._take_waiting(batch)
         for (target, key), incoming, _, reserved_bytes, _, _ in batch.merges:
             if self.on_stored is not None and error is None:
-                self.on_stored(key, incoming)
+                try:
+                    self.on_stored(key, incoming)
+                except Exception as failure:
+                    report_callback_failure(failure)
             self.quota.release(target, key, reserved_bytes)
             self._on_change(key, -1)
         if self._merges or self._removals or self._unreadable:
@@ -508,10 +511,8 @@ class HintStore(HintReader):
         for on_done, refusal in batch.callbacks:
             try:
                 on_done(refusal or error)
-            except Exception as failure:  # the other callbacks must still run
-                asyncio.get_running_loop().call_exception_handler(
-                    {"message": "on_done callback failed", "exception": failure}
-                )
+            except Exception as failure:
+                report_callback_failure(failure)
 
     def _take_waiting(self, batch: _HintBatch) -> None:
         """Move a target's queued changes into its failed repair batch, so that they fail too."""

@@ -1,5 +1,6 @@
 """The object store: local writes and merges from other replicas."""
 
+import asyncio
 import itertools
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import CodecError, CommitFailed, Overloaded
+from dynamo.storage.derived_tables import DerivedTable
 from dynamo.storage.memory_engine import CommitFault
 from dynamo.storage.pages import PAGE_BYTES_MAX
 from tests.unit.storage.samples import (
@@ -48,6 +50,28 @@ async def test_write_survives_restart(name):
     before = Opened()
     encoded = await before.write(key(name), blind(b"1"))
     assert Opened(before.disk).store.get(key(name)) == encoded
+
+
+async def test_failing_table_and_observer_do_not_keep_a_write_from_ending():
+    problems = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, problem: problems.append(problem))
+
+    def fail(*_arguments):
+        raise ValueError
+
+    class FailingTable(DerivedTable):
+        follows_plain_changes = True
+
+        def add_derived_operations(self, changes, batch):
+            return lambda: fail
+
+    opened = Opened()
+    opened.store.add_derived_table(FailingTable())
+    opened.store.on_stored = fail
+    async with asyncio.timeout(1):
+        encoded = await opened.write(K, blind(b"1"))
+    assert opened.store.get(K) == encoded
+    assert len(problems) == 2
 
 
 async def test_writes_of_a_key_in_one_group_build_on_each_other():

@@ -784,3 +784,18 @@ async def test_corrupt_hints_are_not_listed():
     for name in names[1:4]:
         rot(opened, Table.HINTS, storage_key_of_hint(N1, name))
     assert listed(opened, N1, 7, limit=1) == [names[0], *names[4:]]
+
+
+async def test_failing_observer_does_not_block_later_hints():
+    problems = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, problem: problems.append(problem))
+
+    def fail(_key, _state):
+        raise ValueError
+
+    opened = Opened()
+    opened.store.on_stored = fail
+    async with asyncio.timeout(1):
+        for target in (N1, N2):
+            await opened.merge(target, K, state(A, b"1"))
+    assert len(problems) == 2
