@@ -17,6 +17,7 @@ Therefore, whatever its `r` and `w`:
 2. Any other overwrite is stored as a sibling, which loses nothing.
 3. So is an overwrite in a shared bucket, since a majority in one region says nothing about another.
    It goes to the key's first primary, so that overwrites within a region replace each other.
+   If it has to bypass that primary, it can become a sibling of a concurrent overwrite.
 
 One overwrite can still be cut off between its read and its write, and then competes with those on
 the other side. So overwrites carry the cluster time, in which a wrong clock is outvoted.

@@ -4,12 +4,13 @@ import asyncio
 import math
 from functools import partial
 
+from dynamo.core.encoding.compression import BODY_BYTES_MAX
 from dynamo.core.ids import encode_key
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.node.calls import await_commit
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.copies import copies_by_node, holders, primaries
-from tests.simulation.swarm.bottlenecks.contents import DataType, Values
+from tests.simulation.swarm.bottlenecks.contents import NAME_BYTES, DataType, Values
 from tests.simulation.swarm.bottlenecks.plans import REMOVALS, TTL_S, keeps_siblings
 from tests.simulation.swarm.conditions.http_ports import path_of
 
@@ -38,7 +39,8 @@ class TransferredKey:
         filler = world.rng(self.name).randbytes(plan.value_bytes // plan.sibling_count)
         if "compression" in self._properties:
             # Hexadecimal text compresses to about half, so that as many bytes cross the link.
-            filler = filler.hex().encode()[: len(filler) * (2 if self._is_compressed else 1)]
+            text = filler.hex().encode()
+            filler = text if self._is_compressed(len(text)) else text[: len(filler)]
         datatype = self._properties.get("datatype")
         self._content = DataType(key, filler, datatype) if datatype else Values(key, filler)
         self._context = {}
@@ -51,9 +53,9 @@ class TransferredKey:
     def is_removed(self):
         return self.fate in REMOVALS
 
-    @property
-    def _is_compressed(self):
-        return self._properties["compression"] and "datatype" not in self._properties
+    def _is_compressed(self, filler_bytes):
+        is_enabled = self._properties["compression"] and "datatype" not in self._properties
+        return is_enabled and NAME_BYTES + filler_bytes <= BODY_BYTES_MAX
 
     @property
     def _may_be_evicted(self):

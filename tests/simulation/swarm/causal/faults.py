@@ -45,6 +45,7 @@ class Faults:
         self._world = site.world
         self._rng = site.world.rng("faults")
         self._periods = []
+        self._slow_periods = []
 
     def classify(self, write, fault):
         """Record what the faults so far mean for a write of the round that has just settled."""
@@ -63,6 +64,10 @@ class Faults:
                 write.side = (number, sides.pop())
         is_minor = fault == "region_cut" or (fault in CALM_FAULTS and not is_at_faulty_node)
         write.is_calm = is_minor or not has_met_fault
+        write.may_bypass = self._site.globe is not None and any(
+            period.began_s <= write.ended_s and write.began_s <= period.ended_s
+            for period in self._slow_periods
+        )
         # An overwrite that a fault interrupts may compete by time, although few primaries have it.
         is_complete = write.is_acknowledged and not meets_onset
         write.spread_s = write.ended_s if is_complete else write.settled_s
@@ -78,7 +83,7 @@ class Faults:
         ]
         for link in links:
             link.base_s += SLOW_LINK_S
-        await asyncio.sleep(max(DURATIONS_S))
+        await self._stay_slow(max(DURATIONS_S))
         for link in links:
             link.base_s -= SLOW_LINK_S
 
@@ -86,7 +91,7 @@ class Faults:
         """One node after another stalls for less than the grace period."""
         for _ in range(6):
             self._world.pause(name := self._rng.choice(self._world.names))
-            await asyncio.sleep(STALL_S)
+            await self._stay_slow(STALL_S)
             self._world.resume(name)
             await asyncio.sleep(STALL_S / 2)
 
@@ -156,6 +161,11 @@ class Faults:
         await asyncio.sleep(duration_s or self._rng.choice(DURATIONS_S))
         network.heal_all()
         self._end(period)
+
+    async def _stay_slow(self, duration_s):
+        now_s = self._site.now_s()
+        self._slow_periods.append(Period(frozenset(), now_s, now_s + duration_s))
+        await asyncio.sleep(duration_s)
 
     def _begin(self, names, *, is_partition=False):
         period = Period(frozenset(names), self._site.now_s(), is_partition=is_partition)

@@ -18,6 +18,7 @@ class Request:
         verb: get, put or delete. A data type update is a put.
         basis: the read whose context this write sends.
         values: the numbers of the writes that this read returned.
+        shows_tombstone: this read returned a tombstone as a sibling of those values.
     """
 
     number: int
@@ -30,6 +31,7 @@ class Request:
     status: int = 0
     error: str = ""
     values: tuple[int, ...] = ()
+    shows_tombstone: bool = False
     context: str | None = None
 
     @property
@@ -113,7 +115,8 @@ class History:
                     one.is_blind_delete and one.applied_by_s >= write.began_s for one in deletes
                 )
             else:
-                winners = returned + deletes if deletes_spare_unseen else returned or deletes
+                has_delete_won = deletes_spare_unseen or read.shows_tombstone or not returned
+                winners = returned + deletes if has_delete_won else returned
                 is_superseded = any(one.applied_by_s + skew_s >= write.began_s for one in winners)
             if not is_superseded:
                 yield "lost"

@@ -93,6 +93,7 @@ class Siblings(Workload):
         path = f"keys/{self._name}{self.query}"
         reply = await self._ask_http(request, request.verb.upper(), path, headers, body)
         request.values = _parse_values(reply.body)
+        request.shows_tombstone = b"X-Riak-Deleted: true" in reply.body
         request.context = reply.headers.get("x-riak-vclock")
         return reply
 

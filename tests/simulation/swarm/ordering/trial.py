@@ -180,11 +180,13 @@ class OrderingTrial:
         )
 
     def _note_reply(self, invocation, _began_s, error):
-        if not (error and self._is_set_beside_leap(invocation)):
+        if not (error and self._is_explained_by_leap(invocation, error)):
             self._replies[invocation.node].append((invocation, error))
 
-    def _is_set_beside_leap(self, invocation):
-        return invocation.kind in ("set", "setex") and any(
+    def _is_explained_by_leap(self, invocation, error):
+        """A leap can overtake the stamp of a plain SET, or the TTL that a command is extending."""
+        is_exposed = invocation.kind in ("set", "setex") or "stored too late" in error
+        return is_exposed and any(
             invocation.sent_s < leap_s + LEAP_NOTICED_S_MAX for leap_s in self._events.leaps_s
         )
 

@@ -21,7 +21,8 @@ TTL_TOLERANCE_S = 400
 """An event and a later read show the same expiry if their TTLs differ by less than this."""
 
 PADDING_BYTES = (10, 50_000, 50_000, 60_000, 70_000)
-REPAIRS_BY_READS = ("hinted_handoff", "hints_before_reads", "read_repair")
+HINTS_BY_READS = ("hinted_handoff", "hints_before_reads")
+REPAIRS_BY_READS = (*HINTS_BY_READS, "read_repair")
 JSON = {"Content-Type": "application/json"}
 
 
@@ -75,6 +76,11 @@ def _names_of(values):
     return tuple(sorted(value.partition(" ")[0] for value in values))
 
 
+def _clock_of(encoded):
+    clock = decode_siblings(encoded).version_vector()
+    return {actor.hex(): counter for actor, counter in clock.items()}
+
+
 def covers(clock, other):
     return all(clock.get(actor, 0) >= counter for actor, counter in other.items())
 
@@ -111,7 +117,8 @@ class WatchedBucket:
     def unrepaired_clocks(self, name):
         """The clocks of a key's primaries, if they differ and ordinary reads need not hide that.
 
-        A watch makes ordinary reads, so it is then no more current than they are.
+        A watch makes ordinary reads, so it is then no more current than they are. If reads do not
+        have hints delivered, the primaries may also differ from a stand-in that the watch has read.
         """
         settings = self._plan.settings.values
         is_exposed = (
@@ -124,7 +131,15 @@ class WatchedBucket:
         world = self._world
         primaries = self.primaries(world.node(world.names[0]), name)
         clocks = [self.stored_clock(world.node(primary), name) for primary in primaries]
-        return clocks if any(clock != clocks[0] for clock in clocks) else []
+        is_different = any(clock != clocks[0] for clock in clocks)
+        if any(settings.get(switch) is False for switch in HINTS_BY_READS):
+            is_different |= not all(covers(clocks[0], hint) for hint in self._hinted_clocks(name))
+        return clocks if is_different else []
+
+    def _hinted_clocks(self, name):
+        for node in self._world.running_nodes():
+            encoded = node.view.generations.encode_key(self.key(name))
+            yield from map(_clock_of, node.stores.copy_and_hints_of(encoded)[1].values())
 
     def key(self, name):
         return Key(self.kind.encode(), b"b", name.encode())
@@ -143,8 +158,7 @@ class WatchedBucket:
     def stored_clock(self, node, name):
         """The clock of a running node's own copy."""
         copy, _ = node.stores.copy_and_hints_of(node.view.generations.encode_key(self.key(name)))
-        clock = decode_siblings(copy).version_vector() if copy else {}
-        return {actor.hex(): counter for actor, counter in clock.items()}
+        return _clock_of(copy) if copy else {}
 
     async def read(self, node, name, query=""):
         """The key's state; None if the read fails."""
