@@ -1,4 +1,4 @@
-"""Planted bugs in `dynamo restore --roll-back`."""
+"""Planted bugs in how `dynamo restore` keeps later changes."""
 
 from dynamo.core.dumps import roll_back
 from dynamo.core.expiry import expiry_times
@@ -31,6 +31,11 @@ def covers_unread_writes():
 def outlives_unread_deletes():
     """A rolled-back value is an ordinary sibling of a later delete."""
     return replaced(expiry_times, "_is_rolled_back", lambda _right: lambda *_: False)
+
+
+def omits_restore_entries():
+    """A restored value is an ordinary sibling of a later delete or touch."""
+    return replaced(decisions, "with_restore_entries", lambda _right: lambda state, *_: state)
 
 
 def forgets_interruption():

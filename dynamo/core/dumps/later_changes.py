@@ -8,6 +8,9 @@ with the cluster time at which it began. A later delete is recognized by its tom
 * The same command after an interruption keeps the original start (`unfinished.py`).
 
 A later write counts too, because it may have followed a delete, or have removed a member.
+
+A delete or touch may also arrive after that comparison, without having seen the restored value. It
+then applies to the value when both meet (`restore_entries.py`, and rule 2 in `roll_back.py`).
 """
 
 from dynamo.core.encoding.codec import ledger_of, write_and_expiry_times

@@ -58,6 +58,7 @@ from dynamo.core.dumps.comparing import (
     is_contained_in_live,
 )
 from dynamo.core.dumps.later_changes import is_changed_after
+from dynamo.core.dumps.restore_entries import without_restore_entries
 from dynamo.core.dumps.verdicts import Outcome
 from dynamo.core.encoding.codec import (
     NO_PROVENANCE,
@@ -130,7 +131,8 @@ def restore_decoded(
     if held.is_empty or (
         covers(dumped.version_vector(), live.seen) and not covers(live.seen, old.seen)
     ):
-        keeps_dots = not is_own and dumped.clock().covers(held.clock())
+        writes = {actor: held.entries[actor] for actor in _dots_seen_by(held)}
+        keeps_dots = not is_own and dumped.clock().covers(Siblings(writes).clock())
         return "restored", dumped if keeps_dots else replace_with_dumped(dumped, held)
     if not live.shown:
         outcome: Outcome = (
@@ -192,12 +194,12 @@ class DecodedState(Struct, frozen=True):
             if len(values) > 1:
                 visible = [value for _, value in visible_values(state, conflicts)]
             shown = [value for value in visible if value.is_alive(now_ms)]
-            return DecodedState(state, values, shown, None, state.version_vector())
+            return DecodedState(state, values, shown, None, _dots_seen_by(state))
         content = content_of(values, now_ms, workspace)
-        seen = state.version_vector()
+        seen = _dots_seen_by(state)
         shown = [value for value in values if content and value.is_alive(now_ms)]
         if all(value.datatype_state and not value.deleted for value in values):
-            seen = reduce(join_contexts, [version.seen for version in datatype_versions_of(values)])
+            seen = _dots_seen_by_content(values)
         return DecodedState(
             state, values, shown, content if all(v.datatype_state for v in shown) else None, seen
         )
@@ -210,13 +212,21 @@ class DecodedState(Struct, frozen=True):
     @property
     def content_clock(self) -> Context:
         """The clock recorded inside its data type values; without any, its version vector."""
-        clocks = [version.seen for version in datatype_versions_of(self.values)]
-        return reduce(join_contexts, clocks) if clocks else self.seen
+        return _dots_seen_by_content(self.values) or self.seen
 
     @property
     def expiry_ms(self) -> float:
         """When the last of the shown values expires."""
         return max(map(expiry_times.dead_from_ms, self.shown))
+
+
+def _dots_seen_by(state: Siblings) -> Context:
+    return without_restore_entries(state.version_vector())
+
+
+def _dots_seen_by_content(values: list[Value]) -> Context:
+    clocks = [version.seen for version in datatype_versions_of(values)]
+    return without_restore_entries(reduce(join_contexts, clocks)) if clocks else {}
 
 
 def covers(context: Context, other: Context) -> bool:

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from dynamo.core.conditional_order import TERM_PREFIX
+from dynamo.core.dumps.restore_entries import is_restore_entry
 from dynamo.core.ids import Actor, Dot, NodeId
 from dynamo.core.regions.region_config import RegionConfig
 from dynamo.core.reports.fields import Digest
@@ -121,6 +122,8 @@ class ActorNames:
         name = node or self._origins.region_of(actor)
         if not name and looks_like_cancellation(dot):
             name = f"retry#{actor.hex()}"
+        elif not name and is_restore_entry(actor):
+            name = f"restore#{actor.hex()}"
         elif not name and actor.startswith(TERM_PREFIX):
             name = f"term#{actor[len(TERM_PREFIX) :].hex()}"
         elif node is None or self._actors_by_node[node] > 1:

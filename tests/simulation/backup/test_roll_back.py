@@ -278,6 +278,27 @@ def test_only_a_touch_before_the_roll_back_is_undone(key, pause_s):
     run(scenario)
 
 
+@pytest.mark.parametrize("key", [PLAIN, CONSISTENT, Key(b"redis", b"0", b"k")])
+@pytest.mark.parametrize("skew_ms", [0, -60_000])
+def test_touch_that_confirms_the_live_expiry_is_kept(key, skew_ms):
+    async def scenario(world):
+        world.set_clock("n2", skew_ms)
+        await asyncio.sleep(10)
+        if key.bucket_type == b"redis":
+            await redis(world, "n1", "SET k session EX 2000")
+        else:
+            await write(world, "n1", key, b"session", ttl_s=2000)
+        dump = await take_dump(world)
+        await touch(world, key, 0)
+        await asyncio.sleep(0.1)
+        request = await begin(world, dump, roll_back=True)
+        await asyncio.sleep(0.1)
+        await touch(world, key, 0)
+        assert await send(world, dump, request) == {"changed": 1}
+
+    run(scenario)
+
+
 @pytest.mark.parametrize(
     "bucket",
     [b"causal", *(pytest.param(name, marks=pytest.mark.thorough) for name in [*POLICIES][1:])],

@@ -290,6 +290,8 @@ class DumpRestorer:
         if request.dry_run and self._would_keep_siblings(bucket, request.with_siblings):
             conflicts = Conflicts.SIBLINGS
         is_ordered = bucket in self._modes.ordered and not is_shared
+        # A restore without a start undoes nothing, so any delete that follows the dump is kept.
+        start_ms = request.before_ms or request.dumped_ms
         return RestoreRules(
             conflicts,
             # The actors in the dump of a shared bucket may still be writing, in another region.
@@ -301,6 +303,7 @@ class DumpRestorer:
             roll_back=request.roll_back,
             is_consistent=properties.consistent,
             update_bytes_max=self._update_bytes_max if is_ordered else 0,
+            yields_after_ms=start_ms if self._view.level >= RESTORE_START_LEVEL else 0,
         )
 
     def _would_keep_siblings(self, bucket: Bucket, changed: Collection[Bucket]) -> bool:

@@ -7,6 +7,7 @@ collected within minutes, so this cannot depend on them (`origins.py`).
 from functools import partial
 from typing import NamedTuple
 
+from dynamo.core.dumps.restore_entries import with_restore_entries
 from dynamo.core.dumps.restoring import (
     DecodedState,
     give_plain_value_new_dot,
@@ -18,6 +19,7 @@ from dynamo.core.dumps.verdicts import OUTCOMES, Verdict
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.features.dumps.rules.states import DumpedState
 
 
@@ -30,6 +32,8 @@ class RestoreRules(NamedTuple):
         before_ms: changes after this time are kept. None for an import, which has no such limit.
         roll_back: the dumped values replace those written up to `before_ms`.
         update_bytes_max: the largest data type that an ordered update can roll back; 0 for none.
+        yields_after_ms: the restored values yield to unread deletes and touches after this time,
+            unless the key is new to the cluster. 0 if they do not.
     """
 
     conflicts: Conflicts
@@ -41,6 +45,7 @@ class RestoreRules(NamedTuple):
     roll_back: bool = False
     is_consistent: bool = False
     update_bytes_max: int = 0
+    yields_after_ms: int = 0
 
     @property
     def roll_back_ms(self) -> int | None:
@@ -96,7 +101,9 @@ def _decide_plain_value(
     if is_known and not rules.undelete:
         return "missing", b""
     state = give_plain_value_new_dot(encoded) if rules.is_own else encoded
-    return "undeleted" if is_known else "created", state
+    if is_known:
+        return "undeleted", _yielding_state(decode_siblings(state), EMPTY, rules)
+    return "created", state
 
 
 def _restore(old: DecodedState, live: DecodedState, rules: RestoreRules) -> tuple[Verdict, bytes]:
@@ -127,4 +134,15 @@ def _restore(old: DecodedState, live: DecodedState, rules: RestoreRules) -> tupl
         verdict = "replaced" if outcome == "restored" else "changed"
     else:
         verdict = outcome
-    return verdict, b"" if state is None else encode_siblings(state)
+    if state is None:
+        return verdict, b""
+    if verdict == "created" or outcome == "kept":
+        return verdict, encode_siblings(state)
+    return verdict, _yielding_state(state, live.stored, rules)
+
+
+def _yielding_state(restored: Siblings, held: Siblings, rules: RestoreRules) -> bytes:
+    """Encode a state whose new values yield to the deletes and touches that `held` lacks."""
+    if rules.yields_after_ms:
+        restored = with_restore_entries(restored, held, rules.yields_after_ms)
+    return encode_siblings(restored)
