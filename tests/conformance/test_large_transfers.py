@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import json
+import random
 import re
 import time
 from types import SimpleNamespace
@@ -17,6 +18,7 @@ from dynamo.features.dumps.commands.transfer.collection_spool import SpooledColl
 from dynamo.features.dumps.commands.transfer.instants import parse_timestamp_s
 from dynamo.features.dumps.commands.transfer.large_keys import LargeKeyTransfer
 from dynamo.features.dumps.commands.transfer.pacing import ImportPacer
+from dynamo.features.dumps.commands.transfer.requests import TransferClient
 from tests.conformance.redis.import_servers import both
 from tests.unit.commands.running import run
 
@@ -214,3 +216,56 @@ async def test_progress_is_shown_within_a_large_collection(tmp_path, monkeypatch
     assert len(shown) > 1
     assert shown == [(str(sent), str(len(shown))) for sent in range(1, len(shown) + 1)]
     assert r"reading 's\x1b': 1 page" in done.stderr
+
+
+@pytest.mark.parametrize("options", [(), ("--replace",)])
+@pytest.mark.parametrize(
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(3, 24))]
+)
+async def test_racing_write_has_same_result_for_large_and_small_key(
+    tmp_path, monkeypatch, seed, options
+):
+    def write(key):
+        commands = [(verb, key, *rest) for verb, *rest in racing]
+        asyncio.run_coroutine_threadsafe(at.new.pipeline(*commands), loop).result()
+
+    def store_large(self, key, collection, found, ttl_s, is_wanted, **options):
+        def check_then_write():
+            result = is_wanted()
+            write(key)
+            return result
+
+        return right_large(self, key, collection, found, ttl_s, check_then_write, **options)
+
+    def store_small(self, keys, **options):
+        for key in keys:
+            write(key)
+        return right_small(self, keys, **options)
+
+    rng = random.Random(seed)
+    kind, value, add, show = [
+        ("set", ["a"], ("SADD", "b"), ("SMEMBERS",)),
+        ("hash", {"a": "1"}, ("HINCRBY", rng.choice("ab"), 5), ("HGETALL",)),
+        ("zset", {"a": 1}, ("ZADD", 2, "b"), ("ZRANGE", 0, -1, "WITHSCORES")),
+    ][seed % 3]
+    expires = rng.random() < 0.5
+    racing = [add, ("EXPIRE", 9000)] if rng.random() < 0.5 else [add]
+    if rng.random() < 0.3:
+        racing = [add, ("DEL",), *racing]
+    loop = asyncio.get_running_loop()
+    right_large, right_small = LargeKeyTransfer.store, TransferClient.store_redis_keys
+    monkeypatch.setattr(LargeKeyTransfer, "store", store_large)
+    monkeypatch.setattr(TransferClient, "store_redis_keys", store_small)
+    record = {"value": value, "content_type": f"application/riak_{kind}"}
+    if expires:
+        record["expires_at"] = round(time.time()) + 1000
+    records = [record | {"key": "small"}, *2 * [record | {"key": "large", "parts": 2}]]
+    (file := tmp_path / "keys.jsonl").write_text("\n".join(map(json.dumps, records)))
+    async with both(tmp_path, wall_ms=lambda: round(1000 * time.time())) as at:
+        done = await run(at, "import", "0", str(file), "--type", "redis", *options)
+        results = []
+        for key in "small", "large":
+            members, ttl_s = await at.new.pipeline((show[0], key, *show[1:]), ("TTL", key))
+            results.append((members, round(ttl_s / 1000)))
+    assert results[1] == results[0]
+    assert f"imported {2 if options else 0} keys" in done.output

@@ -40,7 +40,12 @@ from dynamo.errors import (
     QuorumError,
     UnknownBucketType,
 )
-from dynamo.features.dumps.rules.contents import DumpOrigin, KeySelection, RestoreKeysRequest
+from dynamo.features.dumps.rules.contents import (
+    IMPORT_ORIGIN,
+    DumpOrigin,
+    KeySelection,
+    RestoreKeysRequest,
+)
 from dynamo.features.dumps.rules.decisions import RestoreRules, decide
 from dynamo.features.dumps.rules.origins import completed_restore_fact, restored_until_ms
 from dynamo.features.dumps.rules.states import DumpedState
@@ -295,7 +300,8 @@ class DumpRestorer:
         return RestoreRules(
             conflicts,
             # The actors in the dump of a shared bucket may still be writing, in another region.
-            is_own=request.origin == own or is_shared,
+            # An import is a write in this cluster, so it is never merged with an unrelated key.
+            is_own=request.origin in (own, IMPORT_ORIGIN) or is_shared,
             known_until_ms=known_until_ms,
             undelete=request.undelete,
             replace=request.replace,

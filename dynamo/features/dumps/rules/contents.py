@@ -74,6 +74,10 @@ class DumpOrigin(Struct, frozen=True):
     born_ms: int
 
 
+IMPORT_ORIGIN: Final = DumpOrigin("", 0)
+"""The origin of the large collections that an import stores."""
+
+
 class BucketEntry(Struct, frozen=True):
     """A bucket type, or a bucket that has properties of its own.
 

@@ -41,15 +41,14 @@ from dynamo.features.dumps.commands.transfer.pacing import UNLIMITED, ImportPace
 from dynamo.features.dumps.commands.transfer.redis_values import as_record_value
 from dynamo.features.dumps.commands.transfer.requests import TransferClient
 from dynamo.features.dumps.rules.contents import (
+    IMPORT_ORIGIN,
     PAGE_KEYS_MAX,
     CollectionChunkBatch,
-    DumpOrigin,
     RestorePageRequest,
 )
 
 _PIECE_BYTES: Final = 2**20
 _SHOWN_KEY_CHARS_MAX: Final = 30
-_NO_CLUSTER: Final = DumpOrigin("", 0)
 
 
 class _DatatypePage(msgspec.Struct):
@@ -121,8 +120,8 @@ class LargeKeyTransfer:
 
         It is one write, by a new actor id that is never used again. Sending the chunks can take
         minutes, so the collection's root record is sent only if `is_wanted()` is still true then.
-        Returns whether the collection was stored. Without `replaces`, it is not stored if it
-        conflicts with an earlier write.
+        Returns whether the collection was stored. Without `replaces`, it is not stored if a
+        client has created the key meanwhile.
         """
         progress = ProgressLine(f"importing {_quote(key)}")
         dot = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1)
@@ -147,11 +146,11 @@ class LargeKeyTransfer:
             for at, chunks in enumerate(batches)
         )
         last = RestorePageRequest(
-            _NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True, replace=replaces
+            IMPORT_ORIGIN, [encoded], [encode_siblings(state)], undelete=True, replace=replaces
         )
         try:
             for piece in pieces:
-                self._restore(RestorePageRequest(_NO_CLUSTER, [], [], pieces=[piece]))
+                self._restore(RestorePageRequest(IMPORT_ORIGIN, [], [], pieces=[piece]))
             return is_wanted() and self._restore(last) != ["conflict"]
         except Denied as error:
             raise BadRequest(
