@@ -18,6 +18,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, SetText, Update
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import state_after_update
+from dynamo.core.dumps.restore_entries import is_restore_entry
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts
@@ -285,5 +286,20 @@ def test_restored_keys_accept_newer_dumps_and_are_collected_after_a_racing_delet
             within_s=900,
             every_s=20,
         )
+
+    in_world(1, THREE, scenario)
+
+
+@pytest.mark.parametrize("level", [13, 14])
+def test_restore_entries_are_stored_only_if_all_nodes_obey_them(level):
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = level
+        trial = Trial(world, "newer dump")
+        key, *_ = trial.keys
+        trial.keys = [key]
+        assert (await trial.send(await trial.begin(), day=2)).verdicts == ["updated"]
+        state = states_in(await take_dump(world))[key]
+        assert any(map(is_restore_entry, state.entries)) == (level == 14)
 
     in_world(1, THREE, scenario)
