@@ -12,12 +12,12 @@ from dynamo.client.answers import (
 from dynamo.client.bucket_requests import LISTING_S, BucketRequestSender
 from dynamo.client.errors import BadAnswer, Denied
 from dynamo.client.indexes import IndexQuery, Page, Term
-from dynamo.client.listing import is_marked_partial, report_partial
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name, Quorum, bucket_path, key_report_path, name_bytes
 from dynamo.client.properties import put_properties
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import (
+    warn_of_partial,
     why_no_siblings,
 )
 from dynamo.core.buckets.property_rules import CONFLICT_POLICY
@@ -65,8 +65,8 @@ class BucketAdmin:
         document = parse_json_object(await self._client_parts.exchange(request, timeout_s))
         if not isinstance(count := document.get("count"), int):
             raise BadAnswer("key count response is missing 'count'", definite=True)
-        if is_marked_partial(document):
-            report_partial("count", is_allowed=allow_partial)
+        if document.get("partial"):
+            warn_of_partial("count")
         return count
 
     async def flush(self, *, timeout_s: float | None = None) -> None:

@@ -7,10 +7,7 @@ that only a quorum read reveals the conflict.
 from collections.abc import AsyncIterator, Callable, Mapping
 
 from dynamo.client.codecs import T
-from dynamo.client.usage_warnings import (
-    KEEP_SIBLINGS,
-    why_no_siblings,
-)
+from dynamo.client.usage_warnings import KEEP_SIBLINGS, why_no_siblings
 from dynamo.client.values import Found
 from dynamo.errors import DynamoError
 

@@ -10,9 +10,9 @@ from typing import NamedTuple, TypeVar
 from dynamo.client.answers import parse_json_object
 from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.errors import BadAnswer
-from dynamo.client.listing import report_partial
 from dynamo.client.paths import Option, Quorum, index_query_path, name_bytes
 from dynamo.client.requests import ClientRequest
+from dynamo.client.usage_warnings import warn_of_partial
 from dynamo.core.encoding.header_values import check_terms
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError
@@ -197,7 +197,7 @@ class IndexQuery:
         while True:
             page = await self.page(PAGE_RESULTS, continuation, timeout_s)
             if page.is_partial:
-                report_partial("query result", is_allowed=self._allows_partial)
+                warn_of_partial("query result")
             for key in page.keys:
                 yield key
             if (continuation := page.continuation) is None:

@@ -2,26 +2,12 @@
 
 import codecs
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from dynamo.client.errors import BadAnswer, Unavailable
-from dynamo.client.usage_warnings import PartialResultWarning, warn_at_caller
 
 _OBJECT_CHARACTERS_MAX = 64 * 1024 * 1024
 """The longest object accepted; servers send about 100 keys in one."""
-
-
-def is_marked_partial(document: Mapping[str, object]) -> bool:
-    """Whether a listing or count may be incomplete."""
-    return bool(document.get("partial"))
-
-
-def report_partial(what: str, *, is_allowed: bool) -> None:
-    """Warn of a partial result, or raise `Unavailable` if the caller has not asked for one."""
-    text = f"the {what} is partial, because nodes are unreachable or hints are pending"
-    if not is_allowed:
-        raise Unavailable(200, f"{text}; retry, or set allow_partial", acks=None, definite=True)
-    warn_at_caller(text, PartialResultWarning)
 
 
 class ListingParser:
@@ -71,7 +57,7 @@ class ListingParser:
         if isinstance(parsed, dict) and "error" in parsed:
             cause = ": ".join(str(parsed[name]) for name in ("error", "reason") if name in parsed)
             raise Unavailable(200, f"listing aborted: {cause}", acks=None, definite=True)
-        if isinstance(parsed, dict) and is_marked_partial(parsed):
+        if isinstance(parsed, dict) and parsed.get("partial"):
             self.is_partial = True
         names = parsed.get(self._field) if isinstance(parsed, dict) else None
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):

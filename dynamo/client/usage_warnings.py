@@ -72,6 +72,12 @@ def warn_of_stand_ins(consequence: str) -> None:
     )
 
 
+def warn_of_partial(what: str) -> None:
+    """Warn that a result, such as a "count", is incomplete, as `allow_partial` has permitted."""
+    text = f"the {what} is partial, because nodes are unreachable or hints are pending"
+    warn_at_caller(text, PartialResultWarning)
+
+
 def warn_at_caller(text: str, category: type[Warning] = UsageWarning) -> None:
     """Issue a warning, attributed to the line of the application that called the client."""
     frame = inspect.currentframe()

@@ -11,11 +11,11 @@ from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.codecs import T
 from dynamo.client.errors import BadAnswer
 from dynamo.client.indexes import fetch_most_complete_page
-from dynamo.client.listing import report_partial
 from dynamo.client.misses import unconfirmed_miss_error
 from dynamo.client.options import GetOptions, ReadOptions, options_declared_by, query_parameters_of
 from dynamo.client.paths import Name, Option, bucket_path
 from dynamo.client.requests import ClientRequest
+from dynamo.client.usage_warnings import warn_of_partial
 from dynamo.client.values import Found
 from dynamo.core.bulk.bulk import KEYS_MAX, BulkResult, KeyItem, from_json
 from dynamo.core.bulk.ranges import RangeResponseBody
@@ -65,7 +65,7 @@ class RangeCall(Generic[T]):
                 allow_partial=self.allow_partial,
             )
             if page.partial:
-                report_partial("range", is_allowed=self.allow_partial)
+                warn_of_partial("range")
             for result in page.results:
                 name = KeyItem(result.key, result.key_base64).name()
                 if (found := await self._decode_or_reread(name, result)) is not None:
@@ -99,6 +99,6 @@ class RangeCall(Generic[T]):
             if not (self.allow_partial and result.status == 503):
                 error.add_note(f"while reading the key {name!r:.200} of a range")
                 raise
-            report_partial("range", is_allowed=True)
+            warn_of_partial("range")
             return None
         return found or None

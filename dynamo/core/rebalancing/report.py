@@ -178,9 +178,7 @@ class PlanPreview(msgspec.Struct, frozen=True, kw_only=True):
     is_pace_measured: bool = False
 
 
-def move_status_of(
-    survey: ClusterMoveProgress, *, resize_due: bool = False, has_default_unit: bool = False
-) -> MoveStatus:
+def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> MoveStatus:
     """Summarize the progress of the current move."""
     placement = survey.placement
     told = survey.progress_by_node
@@ -223,7 +221,7 @@ def move_status_of(
         nodes=_expected_loads(survey),
         resize_due=resize_due,
         quorum_unit_pending=placement.quorum_unit is QuorumUnit.MACHINE_PENDING
-        and not has_default_unit,
+        and placement.is_unit_chosen,
         notes=_notes(placement),
         needs_removal=_needs_removal(survey, {wait.node for wait in waits} - told.keys()),
     )

@@ -74,12 +74,8 @@ class MembershipPlanner(Part):
     async def status(self) -> MoveStatus:
         """The progress of the current rebalancing, polled from all reachable nodes."""
         survey = await self._progress_poller.poll_cluster()
-        placement = survey.placement
-        return move_status_of(
-            survey,
-            resize_due=lacks_replica_counts(placement, self._view.n_vals),
-            has_default_unit=not placement.is_unit_chosen,
-        )
+        resize_due = lacks_replica_counts(survey.placement, self._view.n_vals)
+        return move_status_of(survey, resize_due=resize_due)
 
     async def plan(self, changes: MembershipChanges) -> PlanPreview:
         """Preview membership changes, and remember the plan for `commit`.

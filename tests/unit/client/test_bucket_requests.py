@@ -141,3 +141,12 @@ async def test_blocking_listing_issues_server_warning_at_caller():
         with pytest.warns(UsageWarning, match="X-Example") as warned:
             assert await asyncio.to_thread(list_keys, one.url) == ["a"]
     assert [warning.filename for warning in warned] == [__file__]
+
+
+async def test_transaction_names_the_upgrade_if_no_node_supports_it():
+    unknown_path = says(404, Content_Type="text/html", X_Dynamo_Error="unknown-path")
+    async with node(MISSING, unknown_path) as old, Client([old.url], direct=False) as client:
+        bucket = client.bucket("b", bucket_type="consistent")
+        with pytest.raises(Unsupported, match="without transactions; finish the upgrade") as raised:
+            await client.update([(bucket, "k")], lambda _value: None)
+    assert raised.value.definite

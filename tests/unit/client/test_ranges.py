@@ -6,7 +6,7 @@ import pytest
 
 from dynamo import JSON, Client, Put
 from dynamo.client.bulk import ranges
-from dynamo.client.errors import Unavailable, Unsupported
+from dynamo.client.errors import Unavailable
 from dynamo.client.usage_warnings import PartialResultWarning
 from dynamo.errors import BadRequest
 from tests.support.http_client import serving
@@ -88,37 +88,6 @@ async def test_unreadable_key_raises_unless_partial_results_are_allowed():
         with pytest.warns(PartialResultWarning):
             keys = [key async for key, _ in client.bucket("b").range(allow_partial=True)]
     assert keys == ["b"]
-
-
-async def test_ascending_results_of_previous_release_are_refused():
-    warning = "unknown-parameter: reverse has no effect"
-    answer = scripted.says(200, b'{"keys":["a"]}', X_Dynamo_Warning=warning)
-    async with scripted.node(answer) as node, Client([node.url], direct=False) as client:
-        bucket = client.bucket("b")
-        for keys in (bucket.query("$key", "a", "z", reverse=True), bucket.list_keys(reverse=True)):
-            with pytest.raises(Unsupported, match="upgrade"):
-                await anext(keys)
-
-
-UNKNOWN_PATH = scripted.says(404, Content_Type="text/html", X_Dynamo_Error="unknown-path")
-
-
-async def test_range_fails_over_from_a_node_of_the_previous_release():
-    async with (
-        scripted.node(UNKNOWN_PATH) as old,
-        scripted.node(page(FOUND_KEY)) as new,
-        Client([old.url, new.url], direct=False) as client,
-    ):
-        for _ in range(4):
-            assert [key async for key, _ in client.bucket("b").range()] == ["b"]
-    assert old.requests
-
-
-async def test_range_names_the_upgrade_if_no_node_supports_it():
-    async with scripted.node(UNKNOWN_PATH) as old, Client([old.url]) as client:
-        with pytest.raises(Unsupported, match="without ranges; finish the upgrade") as raised:
-            await values(client.bucket("b"))
-    assert raised.value.definite
 
 
 async def test_range_does_not_blame_the_release_for_an_unknown_bucket_type(client):

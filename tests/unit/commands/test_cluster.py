@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from dataclasses import replace
 
 import msgspec
 import pytest
@@ -170,7 +171,8 @@ def test_format_duration_rounds():
 
 @pytest.mark.parametrize("unit", QuorumUnit)
 async def test_status_wait_is_unsettled_only_while_the_quorum_unit_is_pending(node, unit):
-    answers(node, STATUS, move_status_of(surveyed(with_quorum_unit(FOUR, unit))))
+    chosen = replace(with_quorum_unit(FOUR, unit), is_unit_chosen=True)
+    answers(node, STATUS, move_status_of(surveyed(chosen)))
     done = await run(node, "status --wait-s 0")
     is_pending = unit is QuorumUnit.MACHINE_PENDING
     assert done.exit_code == (ExitStatus.UNSETTLED if is_pending else ExitStatus.DONE)
