@@ -180,7 +180,7 @@ def any_update_extends() -> Iterator[None]:
 @contextmanager
 def resets_are_not_recorded() -> Iterator[None]:
     """A removal drops a run whole."""
-    with replaced(ResetFinder, "resets_to_store", lambda _: lambda *_: ([], [])):
+    with replaced(ResetFinder, "resets_to_store", lambda _: lambda *_, **__: ([], [])):
         yield
 
 

@@ -8,6 +8,7 @@ An *inner* actor is an actor id created after all nodes had stopped talking to a
 the paused region has no value that this actor wrote (`features/regions/node/actor_renewal.py`).
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -15,8 +16,10 @@ import msgspec
 
 from dynamo.core.cluster.facts import REGIONS, Fact, newer_fact
 from dynamo.core.datatypes.updates import SETTLED_MS
+from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.regions.channels import CHANNELS, SharedChannels
+from dynamo.core.regions.confirmations import RegionConfirmation, confirmed_by_all_ms
 from dynamo.core.regions.fences import FENCE, FenceRegistry
 from dynamo.core.regions.region_config import (
     EACH,
@@ -132,6 +135,7 @@ class RegionFacts:
     Attributes:
         received_ms: per region, the time before which all its acknowledged writes have arrived
             here.
+        confirmations: by share id and region, what that region has confirmed (`confirmations.py`).
         fenced: the key prefixes for which clients are refused, with the reasons (`fences.py`).
     """
 
@@ -139,6 +143,9 @@ class RegionFacts:
         self.region_config = RegionConfig()
         self.rollback_counters = RollbackCounters()
         self.received_ms: dict[RegionId, int] = {}
+        self.confirmations = defaultdict[tuple[bytes, RegionId], RegionConfirmation](
+            RegionConfirmation
+        )
         self.channels = SharedChannels()
         self.fences = FenceRegistry()
         self.fenced: Mapping[bytes, str] = {}
@@ -244,6 +251,19 @@ class RegionFacts:
             for region in region_config.other_regions_of(share)
         )
         return max(min([at_ms, *received]), 0)
+
+    def confirmed_until_ms(self, key: bytes) -> int:
+        """The time up to which all regions have confirmed a key's updates (`confirmations.py`).
+
+        It is `NEVER_MS` if the key is not shared with any region.
+        """
+        region_config = self.region_config
+        if not region_config.prefixes or (share := region_config.share_of(key)) is None:
+            return NEVER_MS
+        regions = region_config.other_regions_of(share)
+        return confirmed_by_all_ms(
+            (self.confirmations[share.origin, region] for region in regions), NEVER_MS
+        )
 
     def actors_created_in_pause(self, seal: bytes) -> list[bytes]:
         """The actors (writer ids) that this region's nodes created while another was paused.

@@ -19,11 +19,17 @@ updates are known (`../updates.py`).
 
 Every update of a large collection sends all its resets. So the collection keeps only the newest
 `LARGE_SPENT_MAX` spent ones, and one update records resets for at most that many members.
+
+Neither age nor size overrides this rule for keys that are shared between regions: **an update
+records a reset for every run of another region that it removes, and only the run's actor may drop a
+reset before all regions have confirmed it** (`core/regions/confirmations.py`). An update that would
+leave a large collection with more than `UNCONFIRMED_MAX` unconfirmed resets is refused instead.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from itertools import islice
-from typing import Final, TypeAlias
+from itertools import islice, starmap
+from operator import is_
+from typing import Final, TypeAlias, cast
 
 from msgspec.structs import replace
 
@@ -41,21 +47,32 @@ from dynamo.core.datatypes.members.rewrite import keys_that_differ
 from dynamo.core.datatypes.merging.trees import is_entry_dot_covered
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.versions import CounterReset, DatatypeVersion, deep_copy_of
+from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Actor
 from dynamo.core.versioning.siblings import Context
+from dynamo.errors import BadRequest, NotReady
 
 KEPT_MS: Final = 86_400_000
 """How long a counter reset is kept if no increment follows it.
 
-A day allows for a link between regions that works only one way.
+A day allows for a replica that has missed the reset, and then writes with a sloppy quorum.
 """
 
 LARGE_SPENT_MAX: Final = 500
+
+UNCONFIRMED_MAX: Final = 2000
+"""The most resets that removals may leave in a large collection before regions confirm them.
+
+The limit exists because each update and each join of the key processes them all without pausing.
+"""
 
 AnyRun: TypeAlias = ActorTotal | ActorScoreTotal
 RunId: TypeAlias = tuple[tuple[bytes, ...], Actor, int, type[AnyRun]]
 """Identifies a run (one actor's increments): the path of its node, its dot, and its class."""
 
+_SCAN_STEPS: Final = 5
+_SCAN_MEMBERS: Final = 32
+_REBASED_MEMBERS: Final = 10_000
 _RUNS: Final = ActorTotal, ActorScoreTotal
 _WITHOUT_RUNS: Final = Kind.SET, Kind.GSET
 
@@ -118,6 +135,7 @@ class ResetFinder:
 
     def __init__(self, versions: Sequence[DatatypeVersion], joined: Sequence[Content]) -> None:
         """Record a key's counter totals and resets, before the update changes its content."""
+        self._versions = versions
         self._resets = latest_resets(versions)
         names = _names_of(self._resets) if self._resets else []
         self._runs = actor_totals_in(joined, names)
@@ -130,7 +148,10 @@ class ResetFinder:
         if not self._resets:
             return
         for version in versions:
-            runs = actor_totals_in(version.incarnations, names)
+            is_joined = len(joined) == len(version.incarnations) and all(
+                map(is_, joined, version.incarnations)
+            )
+            runs = self._runs if is_joined else actor_totals_in(version.incarnations, names)
             own = latest_resets([version])
             self._complete &= {
                 name
@@ -144,52 +165,99 @@ class ResetFinder:
         stored: Sequence[Content],
         actor: Actor,
         update_context: UpdateContext,
+        *,
+        is_cancelled: bool,
     ) -> tuple[list[CounterReset], list[CounterReset]]:
         """The counter resets to store, as two lists.
 
-        The first list has the resets of counter totals that were incremented since their reset. The
-        second has the resets of totals that were not, which may be left out to save space.
+        The first list has the resets that must be stored: those of counter totals that were
+        incremented since their reset, and those that other regions have not confirmed. The second
+        list may be left out to save space.
 
         Args:
             left: the incarnations as the update has left them.
             stored: the incarnations that the update stores; a subset of `left`.
             actor: the actor that applies the update.
             update_context: the update's time and rules.
+            is_cancelled: the update is a winning delete, which discards concurrent increments.
+
+        Raises:
+            BadRequest: the update alone removes more than `UNCONFIRMED_MAX` totals of other regions
+                from a large collection.
+            NotReady: it exceeds that limit together with earlier, unconfirmed resets.
         """
+        confirmed_ms = update_context.confirmed_ms
+        is_shared = confirmed_ms != NEVER_MS
+        remote = self._remote_actors(update_context) if is_shared and not is_cancelled else set()
         for incarnation in self._large:
-            for runs in _removed_runs(incarnation, left):
+            # Once an expiry is final, concurrent increments have expired too.
+            is_settled = incarnation.expiry_ms <= update_context.settled_ms
+            for runs in _removed_runs(incarnation, left, set() if is_settled else remote):
                 self._runs |= runs
         if not (self._runs or self._resets):
             return [], []
         resets = dict(self._resets)
         complete = set(self._complete)
         is_large = any(is_chunked(incarnation.root) for incarnation in left)
-        names = _names_of([*self._runs, *resets]) if is_large else []
+        names = _names_of(self._runs) if is_large else []
         unchanged = actor_totals_in(left, names)
         going_on = actor_totals_in(stored, names)
+        added = 0
         for name, run in self._runs.items():
             if name not in unchanged and (whole := _moved(run, resets.pop(name, None), None)):
                 resets[name] = CounterReset(name[0], whole, update_context.now_ms)
                 complete.add(name)
-        spent = [
-            reset
-            for name, reset in resets.items()
-            if name in complete and name not in going_on and reset.run.actor != actor
-            if not is_reset_droppable(reset, update_context.settled_ms)
-        ]
-        if is_large:
-            spent = sorted(spent, key=lambda reset: reset.at_ms)[-LARGE_SPENT_MAX:]
+                if run.actor in remote:
+                    added += 1
+        unconfirmed: list[CounterReset] = []
+        spent: list[CounterReset] = []
+        for name, reset in resets.items():
+            if name not in complete or name in going_on or reset.run.actor == actor:
+                continue
+            if reset.at_ms > confirmed_ms and (name in self._resets or reset.run.actor in remote):
+                unconfirmed.append(reset)
+            elif not is_reset_droppable(reset, update_context.settled_ms, confirmed_ms):
+                spent.append(reset)
+        if self._large and added and len(unconfirmed) > UNCONFIRMED_MAX:
+            is_live = any(update_context.now_ms < large.expiry_ms for large in self._large)
+            raise _too_many_unconfirmed(is_permanent=is_live and added > UNCONFIRMED_MAX)
+        # A key that was large may be small now, and still hold the resets of all its old members.
+        workspace = update_context.workspace
+        if is_large or (is_shared and workspace is not None and not workspace.refusal):
+            surplus = max(len(unconfirmed) + len(spent) - LARGE_SPENT_MAX, 0)
+            spent = sorted(spent, key=lambda reset: reset.at_ms)[surplus:]
         # Refresh the time of resets whose totals are still in use, so that only unused ones age.
         now_ms = update_context.now_ms
         needed = [
             replace(reset, at_ms=now_ms) for name, reset in resets.items() if name in going_on
         ]
-        return needed, spent
+        return needed + unconfirmed, spent
+
+    def _remote_actors(self, update_context: UpdateContext) -> set[Actor]:
+        """The key's writers, except those that certainly belong to this region."""
+        is_own = update_context.is_own or (lambda _actor: False)
+        actors = {actor for version in self._versions for actor in version.seen}
+        return {actor for actor in actors if not is_own(actor)}
 
 
-def is_reset_droppable(reset: CounterReset, settled_ms: int) -> bool:
+def _too_many_unconfirmed(*, is_permanent: bool) -> BadRequest | NotReady:
+    """The error for exceeding `UNCONFIRMED_MAX`. It is permanent if waiting would not help."""
+    if is_permanent:
+        return BadRequest(
+            f"a single update cannot remove more than {UNCONFIRMED_MAX} counters or scores that"
+            " other regions have incremented, because concurrent increments would be lost; remove"
+            " the members in smaller batches, or give the key a TTL"
+        )
+    return NotReady(
+        f"more than {UNCONFIRMED_MAX} removals from this key would be unconfirmed by other regions,"
+        " so concurrent increments could be lost; try again in a minute, and run `dynamo region"
+        " status` if this persists"
+    )
+
+
+def is_reset_droppable(reset: CounterReset, settled_ms: int, confirmed_ms: int) -> bool:
     """Whether a counter reset is old enough to drop, provided no increment has followed it."""
-    return reset.at_ms + KEPT_MS <= settled_ms
+    return reset.at_ms + KEPT_MS <= min(settled_ms, confirmed_ms)
 
 
 def _names_of(runs: Iterable[RunId]) -> list[bytes]:
@@ -201,40 +269,59 @@ def _part(root: ContentNode, names: Iterable[bytes]) -> ContentNode:
     """`root` itself if it is not chunked; otherwise a node with only the members in `names`."""
     if type(children := root.children) is not ChunkedMembers:
         return root
-    return ContentNode(root.entries, {name: children[name] for name in names if name in children})
+    # A collection limits how many members one reader may look up, so each lookup uses a new copy.
+    found = ((name, children.copy().get(name)) for name in names)
+    return ContentNode(root.entries, {name: node for name, node in found if node is not None})
 
 
-def _removed_runs(before: Content, left: Sequence[Content]) -> list[dict[RunId, AnyRun]]:
-    """The counter totals that an update may have removed from a large collection, per member.
+def _removed_runs(
+    before: Content, left: Sequence[Content], remote: set[Actor]
+) -> list[dict[RunId, AnyRun]]:
+    """The counter totals that an update may have removed from a large collection, in groups.
 
-    Only the first `LARGE_SPENT_MAX` changed members are examined.
+    It finds all totals in the first `LARGE_SPENT_MAX` changed members. In the other members, it
+    finds those of the `remote` actors, and stops once there are more than `UNCONFIRMED_MAX`.
 
     Raises `WorkSliceExceeded`.
     """
     old = before.root.children
     assert type(old) is ChunkedMembers
-    same = (
-        incarnation
+    after = [
+        deep_copy_of(incarnation)
         for incarnation in left
-        if (incarnation.kind, incarnation.created_at_ms) == (old.kind, before.created_at_ms)
-    )
-    new = [
-        incarnation.root.children
-        for incarnation in same
-        if type(incarnation.root.children) is ChunkedMembers
+        if is_chunked(incarnation.root) and incarnation.kind is before.kind
     ]
-    keys = keys_that_differ(old, new) if new else old.trie_keys()
-    after = [replace(before, root=ContentNode((), members.copy())) for members in new]
+    remaining = [cast(ChunkedMembers, incarnation.root.children) for incarnation in after]
+    new = [
+        members
+        for incarnation, members in zip(after, remaining, strict=True)
+        if incarnation.created_at_ms == before.created_at_ms
+    ]
+    changed = old.members_from(0)
+    if new:
+        names = map(old.member_name_in, keys_that_differ(old, new))
+        changed = ((name, old.copy().get(name) or ContentNode()) for name in names)
 
-    def removed(key: bytes) -> dict[RunId, AnyRun]:
-        runs = actor_totals_in([before], names := [old.member_name_in(key)])
-        kept = actor_totals_in(after, names) if runs else {}
+    def removed(member: bytes, node: ContentNode) -> dict[RunId, AnyRun]:
+        old.workspace.steps += _SCAN_STEPS
+        runs = {_id(path, run): run for path, run in _runs(node, (member,))}
+        kept = actor_totals_in(after, [member]) if runs and after else {}
         return {name: run for name, run in runs.items() if name not in kept}
 
-    inputs = [members.trie_roots for members in (old, *new)]
-    return old.workspace.collect_in_slices(
-        _removed_runs, inputs, map(removed, islice(keys, LARGE_SPENT_MAX))
-    )
+    def groups() -> Iterator[dict[RunId, AnyRun]]:
+        yield from starmap(removed, islice(changed, LARGE_SPENT_MAX))
+        found: set[RunId] = set()
+        while remote and len(found) <= UNCONFIRMED_MAX:
+            if not (batch := list(starmap(removed, islice(changed, _SCAN_MEMBERS)))):
+                return
+            group = {
+                name: run for runs in batch for name, run in runs.items() if run.actor in remote
+            }
+            found.update(group)
+            yield group
+
+    inputs = [members.trie_roots for members in (old, *remaining)]
+    return old.workspace.collect_in_slices((_removed_runs, frozenset(remote)), inputs, groups())
 
 
 def _is_complete(
@@ -264,6 +351,9 @@ def _runs(node: ContentNode, path: tuple[bytes, ...]) -> Iterator[tuple[tuple[by
 
 def _rebased(version: DatatypeVersion, newest: Mapping[RunId, CounterReset]) -> DatatypeVersion:
     own = latest_resets([version])
+    outdated = _names_of(
+        name for name, reset in newest.items() if name not in own or own[name].run != reset.run
+    )
 
     def rest(path: tuple[bytes, ...], run: AnyRun) -> AnyRun | None:
         if (reset := newest.get(name := _id(path, run))) is None:
@@ -280,10 +370,12 @@ def _rebased(version: DatatypeVersion, newest: Mapping[RunId, CounterReset]) -> 
         if lacks_chunk_source(root):
             return root
         children = root.children.copy()
-        part = _part(root, _names_of(newest))
-        for name in part.children:
-            del children[name]
-        children.update(_map_runs(part, (), rest).children)
+        for at in range(0, len(outdated), _REBASED_MEMBERS):
+            part = _part(root, outdated[at : at + _REBASED_MEMBERS])
+            for name in part.children:
+                del children[name]
+            children.update(_map_runs(part, (), rest).children)
+            children.flush()
         return ContentNode(root.entries, children)
 
     incarnations = [

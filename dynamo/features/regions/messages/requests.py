@@ -36,6 +36,9 @@ class RegionPingReply(Reply):
         is_apart: the answering node reaches fewer than half of its region's nodes.
         now_ms: the answering region's cluster time, by which its values expire.
         offer: a hash of the `SharedBucketsReply` that the answering node would send.
+        received_ms: for each shared bucket, the time before which the writes of all regions have
+            arrived in the answering region. Nodes of 0.14.0 do not send it, and confirm nothing.
+        stragglers_ms: `stragglers_s_max` of the answering region.
     """
 
     origins: Items[bytes]
@@ -45,6 +48,8 @@ class RegionPingReply(Reply):
     is_apart: bool
     now_ms: int = 0
     offer: bytes = b""
+    received_ms: Items[int] = field(default_factory=list)
+    stragglers_ms: int = 0
 
 
 @request(160, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)

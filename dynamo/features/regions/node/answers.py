@@ -191,14 +191,17 @@ class RegionRequestHandler(Part):
             self._asked_s[region] = ctx.clock_s() + ctx.config.replica_timeout_s
             self._tasks.spawn(self._ask_outboxes(region), "outboxes for a region")
         members = {self._view.me, *self._view.peers()}
+        now_ms = self._time.now_ms()
         return messages.RegionPingReply(
             [share.origin for share in shares],
             [self._local.share_settings_hash(share) for share in shares],
             self._delivered_ms.get(region, 0),
             self._view.regions.rollback_counters.stored.get(region_config.me, 0),
             self._view.ring.units.share_of(self._view.reachable, members) < 1 / 2,
-            self._time.now_ms(),
+            now_ms,
             blake2b(msgspec.msgpack.encode(self._answer_shares(region)), digest_size=8).digest(),
+            [self._view.regions.expiries_final_until_ms(share.prefix, now_ms) for share in shares],
+            round(1000 * ctx.cluster.stragglers_s_max),
         )
 
     async def _ask_outboxes(self, region: RegionId) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.core.ids import is_node_id
+from dynamo.core.regions.confirmations import Receipt
 from dynamo.core.regions.region_config import RegionId, Share, decode_region_record
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.features.regions.messages.requests import RegionPingReply, RegionShares
@@ -111,6 +112,7 @@ class RegionPinger:
         least_ms = pong.now_ms - self._time.now_ms()
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms)
         facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
+        self._record_receipts(region, pong)
         shares = (share for share in self._local.config.shares.values() if region in share.among)
         is_agreed = all(
             heard.terms.get(share.origin) == self._local.share_settings_hash(share)
@@ -124,6 +126,19 @@ class RegionPinger:
                 heard.fetched_for = current
         except DynamoError:  # the next ping tries again
             return
+
+    def _record_receipts(self, region: RegionId, pong: RegionPingReply) -> None:
+        """Advance what a region has confirmed (`core/regions/confirmations.py`)."""
+        facts = self._view.regions
+        stragglers_ms = max(pong.stragglers_ms, round(1000 * self._ctx.cluster.stragglers_s_max))
+        for origin, there_ms in zip(pong.origins, pong.received_ms, strict=False):
+            if share := self._local.config.share_with_region(origin, region):
+                # This region must have received the writes too, since it also makes updates.
+                here_ms = facts.expiries_final_until_ms(share.prefix, self._time.now_ms())
+                receipt = Receipt(pong.now_ms, min(there_ms, here_ms))
+                facts.confirmations[origin, region].record(
+                    receipt, pong.delivered_ms, stragglers_ms
+                )
 
     async def _fetch_offer(self, region: RegionId) -> None:
         held = await self._link.call(region, RegionShares())

@@ -39,6 +39,7 @@ class UpdateAttempt(WriteAttempt):
         last_claim_serial: the key's last granted claim when the attempt began (`rivals.py`).
         settled_ms: data that expired by this time can no longer have its TTL extended
             (`UpdateContext`).
+        confirmed_ms: all regions had confirmed the updates up to this time when the read began.
         term: the Paxos term of this attempt, from which the inherited `ballot` and `stamp` come.
         round_trip_s: how long a majority takes to answer (`Updater._estimate_round_trip`).
         is_read_timed: the duration of this attempt's read is already included in `round_trip_s`.
@@ -58,6 +59,7 @@ class UpdateAttempt(WriteAttempt):
     read_epoch: int = 0
     last_claim_serial: int = 0
     settled_ms: int = 0
+    confirmed_ms: int = 0
     term: Term | None = None
     round_trip_s: float = 0.0
     replicated_version: tuple[bytes, DottedVersionVector] | None = None
