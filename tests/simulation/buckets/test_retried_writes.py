@@ -93,6 +93,7 @@ def test_key_is_collected_only_after_its_retries_have_expired(ttl_s):
         await put(world, first, uuid := new_uuid(world, 29_900), 1, ttl_s=ttl_s)
         if ttl_s is None:
             await remove(world, first, KEY)
+        await until(lambda: len(holders(world, KEY)) == 3, within_s=1)
         await until(lambda: len(holders(world, KEY)) < 3, within_s=300, every_s=0.5)
         await asyncio.sleep(0.5)
         with pytest.raises(AttemptRejected):

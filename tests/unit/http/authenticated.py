@@ -16,7 +16,8 @@ ADMIN = basic("local-admin", "of this start")
 
 
 class HttpFrontEnd:
-    def __init__(self, server, client):
+    def __init__(self, node, server, client):
+        self.node = node
         self.server, self.client, self._made = server, client, 0
 
     async def status(self, method, path, login):
@@ -47,4 +48,4 @@ async def front_end(logins="required"):
         serving(node, local_password="of this start") as server,
         connected(server) as client,
     ):
-        yield HttpFrontEnd(server, client)
+        yield HttpFrontEnd(node, server, client)
