@@ -60,9 +60,9 @@ async def replace_oldest_machine(world):
 def record_calls(monkeypatch, owner, method, measure):
     calls, original = [], getattr(owner, method)
 
-    def recording(self, first, *rest):
+    def recording(self, first, *rest, **options):
         calls.append(measure(first))
-        return original(self, first, *rest)
+        return original(self, first, *rest, **options)
 
     monkeypatch.setattr(owner, method, recording)
     return calls

@@ -16,7 +16,16 @@ import pytest
 ROOT = Path(__file__).parents[3]
 GROUPS = tomllib.loads(Path(__file__).with_name("system_call_groups.toml").read_text())
 
-NOT_IN_NODES = ("bench/", "client/", "commands/", "terminal/", "storage/disk/lmdb_compact.py")
+NOT_IN_NODES = (
+    "features/dumps/commands/",
+    "features/regions/commands/",
+    "features/watches/commands/",
+    "bench/",
+    "client/",
+    "commands/",
+    "terminal/",
+    "storage/disk/lmdb_compact.py",
+)
 SYSTEM_MODULES = {"fcntl", "mmap", "os", "resource", "select", "shutil", "signal"}
 LIBRARY_LOADERS = {"CDLL", "PyDLL", "LoadLibrary"}
 
