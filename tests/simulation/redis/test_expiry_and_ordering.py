@@ -11,7 +11,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
 from dynamo.core.encoding.codec import stamps_in
-from dynamo.core.ids import Key
+from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.stamps import latest_timestamp_us
 from dynamo.errors import NotReady
@@ -487,3 +487,23 @@ def test_plain_put_over_ordered_write_raises_paxos_promise_floor():
         put = KEY, Value(body=b"plain"), view.state.context(), options, RequestScope(5)
         await world.ask(first, lambda api: api.objects.put(*put))
         assert world.node(first).stores.promises.floor_us >= stamped_us > 0
+
+
+def test_set_reports_unknown_outcome_after_clock_jump():
+    @story()
+    async def _(world, first, second, third):
+        await run_command(world, third, "SET k old")
+        await asyncio.sleep(1)
+        stored = world.node(third).stores.objects
+        old = stored.newest_state(encode_key(KEY))
+        setting = asyncio.create_task(run_command(world, third, "SET k new"))
+        await until(lambda: stored.newest_state(encode_key(KEY)) != old, within_s=1, every_s=1e-5)
+        for node in (first, second):
+            world.network.cut(third, node, Cut.STALL)
+        for node in world.names:
+            world.set_clock(node, HOUR_MS)
+        await asyncio.sleep(1)
+        assert await run_command(world, first, "DEL k") == 1
+        world.network.heal_all()
+        assert "outcome unknown: the write was delayed by several seconds" in await setting
+        assert await run_command(world, third, "GET k") is None

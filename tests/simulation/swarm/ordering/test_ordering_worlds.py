@@ -9,7 +9,7 @@ from tests.planted.ordering_bugs import group_is_repeated, pipeline_runs_backwar
 from tests.search import SEARCH
 from tests.simulation.swarm.ordering.keys import LINEARIZABLE_READS, PLAIN_READS
 from tests.simulation.swarm.ordering.messages import MessageFaults
-from tests.simulation.swarm.ordering.plans import EVENTS, PASTS, OrderingPlan, draw
+from tests.simulation.swarm.ordering.plans import EVENTS, PASTS, OrderingPlan
 from tests.simulation.swarm.ordering.trial import run_plan
 from tests.simulation.swarm.runner import ORDER, Campaign
 
@@ -93,14 +93,6 @@ def test_default_guarantee_is_violated_with_planted_bug(bug, rule):
     else:
         pytest.fail(f"no world of {SEEDS_MAX} shows it")
     assert not run_plan(seed, plan).violations
-
-
-@pytest.mark.usefixtures("without_hedging")
-def test_set_reports_unknown_outcome_after_clock_jump():
-    seed = 1798451619009
-    result = run_plan(seed, replace(draw(seed), sequences=0), keep_all=True)
-    assert "outcome unknown: the write was delayed by several seconds" in result.trace
-    assert not result.violations
 
 
 @pytest.mark.thorough
