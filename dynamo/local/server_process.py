@@ -3,6 +3,7 @@
 import asyncio
 import enum
 import os
+import re
 import signal
 from abc import ABC, abstractmethod
 from contextlib import suppress
@@ -77,14 +78,14 @@ class ServerProcess(ABC):
         return None if self._process is None else self._process.returncode
 
     def last_log_line(self) -> str:
-        """The last line of the server's log."""
+        """The last line of the server's log, whole if it continues as a list or is indented."""
         try:
             with self.log_path.open("rb") as file:
                 file.seek(max(0, file.seek(0, os.SEEK_END) - _LAST_WORDS_BYTES_MAX))
-                lines = file.read().decode(errors="replace").strip().splitlines()
+                text = file.read().decode(errors="replace").strip()
         except OSError as error:
             return f"no log at {self.log_path}: {error.strerror}"
-        return lines[-1] if lines else "(the log is empty)"
+        return re.split(r"\n(?![ *] )", text)[-1] or "(the log is empty)"
 
     async def start(self) -> None:
         """Start the process. `wait_until_ready` waits until it serves.

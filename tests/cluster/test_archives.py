@@ -93,6 +93,14 @@ async def test_older_data_is_left_unchanged_without_consent(version, tmp_path):
     await check_start_is_refused(SingleNode(tmp_path, free_base_port(3)), tmp_path / "n1")
 
 
+async def test_local_cluster_shows_the_changes_that_need_consent(tmp_path):
+    unpack(FOLDER / "format-2.tar.xz", tmp_path)
+    port = free_base_port(3)
+    async with dynamo("up", "--data-dir", tmp_path / "data", "--base-port", port) as up:
+        assert await up.ends() == 1
+        assert re.search("(?s)siblings.*machines.*DYNAMO_ALLOW_CONVERSION", await up.errors())
+
+
 async def test_data_of_the_previous_release_needs_no_consent(tmp_path):
     archive = Archive(PREVIOUS_RELEASE.version, tmp_path)
     async with SingleNode(tmp_path, free_base_port(3)).running(archive.program) as connection:
