@@ -189,7 +189,11 @@ async def test_list_in_sloppy_database_is_readable_but_not_modifiable(length):
 
 async def test_search_and_trim_long_list(monkeypatch):
     """Each command must fit its timeout in CPU time, because the machine may be busy."""
-    for name in ("api.freezes.FREEZE_S_MIN", "resp.session.TIMEOUT_S", "resp.plans.TIMEOUT_S"):
+    for name in (
+        "api.freezes.FREEZE_S_MIN",
+        "features.redis.server.session.TIMEOUT_S",
+        "features.redis.server.plans.TIMEOUT_S",
+    ):
         monkeypatch.setattr(f"dynamo.{name}", 120.0)
     monkeypatch.setattr(RespClient, "timeout_s", 120.0)
 
