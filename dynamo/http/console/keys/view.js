@@ -24,7 +24,8 @@ export function keysView(page) {
   const key = entry.data;
   const edited = key && followed.reportToEdit(key);
   const living = (report) => report.siblings.filter(isAlive).length;
-  const isEarlier = key && (key.context !== edited.context || living(key) !== living(edited));
+  const isEarlier =
+    key && key !== edited && (key.context !== edited.context || living(key) !== living(edited));
   const values = () => {
     const target = { name, key: edited, isEarlier, onChanged: followed.finishEditing };
     return (takesOperations(name, edited) ? datatypeView : editor)({
