@@ -218,7 +218,7 @@ async def test_diagram_matches_the_trace_of_a_rejected_strict_read(tab, demo):
         ("GET", "client", "n1"),
         ("unreachable", *read["skipped"]),
         (f"Quorum lost: too few replicas for R={read['needed']}",),
-        ("Rejected: R-value unsatisfied: 1/2", "n1", "client"),
+        ("Rejected: r requires 2 of the replicas, but 1 responded", "n1", "client"),
     ]
     await tab.click("As text")
     await expect(tab.page.locator(".diagram")).to_have_count(0)

@@ -83,7 +83,8 @@ def build_diagram(
         text = "The trace was too long, so some messages are not shown."
         timed.append((math.inf, Step("note", [], text, text)))
     text = f"{node} responds to the client: {result}"
-    last = Step("error" if failed else "reply", [node, CLIENT], result.removesuffix("."), text)
+    label = result.partition(" (")[0] if failed else result  # an arrow has no room for the remedy
+    last = Step("error" if failed else "reply", [node, CLIENT], label.removesuffix("."), text)
 
     phases = [*reads, *writes]
     roles: dict[str, str] = {

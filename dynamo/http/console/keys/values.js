@@ -41,7 +41,7 @@ export const isAlive = (sibling) => !sibling.deleted && !hasExpired(sibling);
 /** Read all copies of a key. Each sibling gets `expiresAtMs`, a time on the browser's clock. */
 export async function readReport(name) {
   const report = await readJson(copiesPath(name));
-  for (const sibling of report.siblings)
+  for (const sibling of report.siblings ?? [])
     sibling.expiresAtMs = sibling.expires_in_ms == null ? null : Date.now() + sibling.expires_in_ms;
   return report;
 }
