@@ -58,7 +58,6 @@ from dynamo.core.dumps.comparing import (
     is_contained_in_live,
 )
 from dynamo.core.dumps.later_changes import is_changed_after
-from dynamo.core.dumps.restore_entries import without_restore_entries
 from dynamo.core.dumps.verdicts import Outcome
 from dynamo.core.encoding.codec import (
     NO_PROVENANCE,
@@ -74,6 +73,7 @@ from dynamo.core.encoding.codec import (
     write_and_expiry_times,
 )
 from dynamo.core.expiry import expiry_times
+from dynamo.core.expiry.restore_entries import without_restore_entries
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from dynamo.core.conditional_order import TERM_PREFIX
-from dynamo.core.dumps.restore_entries import is_restore_entry
+from dynamo.core.expiry.restore_entries import is_restore_entry
 from dynamo.core.ids import Actor, Dot, NodeId
 from dynamo.core.regions.region_config import RegionConfig
 from dynamo.core.reports.fields import Digest

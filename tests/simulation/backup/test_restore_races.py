@@ -18,8 +18,8 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, SetText, Update
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import state_after_update
-from dynamo.core.dumps.restore_entries import is_restore_entry
 from dynamo.core.encoding.codec import encode_siblings, encode_value
+from dynamo.core.expiry.restore_entries import is_restore_entry
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value

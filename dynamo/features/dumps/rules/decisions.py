@@ -7,7 +7,6 @@ collected within minutes, so this cannot depend on them (`origins.py`).
 from functools import partial
 from typing import NamedTuple
 
-from dynamo.core.dumps.restore_entries import with_restore_entries
 from dynamo.core.dumps.restoring import (
     DecodedState,
     give_plain_value_new_dot,
@@ -18,6 +17,7 @@ from dynamo.core.dumps.roll_back import judge_roll_back, roll_back_single_object
 from dynamo.core.dumps.verdicts import OUTCOMES, Verdict
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.core.expiry.restore_entries import with_restore_entries
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.features.dumps.rules.states import DumpedState
