@@ -179,9 +179,10 @@ class SloppyWriters(GuardClients):
                 self.broken("sloppy", key, text)
 
     def _unaware_of_flushes(self):
-        """The wiped nodes that refuse writes, because they cannot reach two other storage nodes."""
+        """The wiped nodes that refuse writes, because they cannot reach two with intact disks."""
         plan = self.plan
-        if plan.trigger != "wipe" or plan.nodes - len(plan.killed) > 2:
+        intact = {*self.triggers.storing} - {*plan.killed, *plan.victims}
+        if plan.trigger != "wipe" or not plan.killed or len(intact) >= 2:
             return set()
         return {name for name in plan.victims if self.world.machines[name].starts > 1}
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.simulation
     [
         pytest.param(1062, "checks of load balancers", id="all disks stall in turn"),
         pytest.param(1462, "checks of load balancers", id="a gateway is on the small side"),
-        pytest.param(1742, "checks of load balancers", id="all nodes in reach are being refilled"),
+        pytest.param(1766, "checks of load balancers", id="all nodes in reach are being refilled"),
         pytest.param(1110, "checks of load balancers", id="all certificates expire"),
         pytest.param(3806, "checks of load balancers", id="the only peer reaches nobody"),
         pytest.param(2790, "checks of load balancers", id="peers lose their quorums on slow links"),
