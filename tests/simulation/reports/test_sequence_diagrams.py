@@ -93,8 +93,10 @@ def test_diagram_shows_a_hedge_to_a_stand_in_when_primaries_are_paused(quorum):
             world.pause(name)
         rows = await diagram_rows(world, first, quorum)
         stand_in = next(row[2] for row in rows if row[0] == "hedge" and row[2] in others)
-        for name in paused:
-            assert_in_order(rows, ("request", first, name), ("hedge", first, stand_in), ("met",))
+        # A read first asks only R primaries, so its request to the last one is a hedge too.
+        kinds = ["request", "hedge" if quorum is READ else "request"]
+        for kind, name in zip(kinds, paused, strict=True):
+            assert_in_order(rows, (kind, first, name), ("hedge", first, stand_in), ("met",))
             assert ("missing", name, first) in rows
         assert_in_order(rows, ("reply", stand_in, first), ("reply", first, "client"))
 

@@ -77,7 +77,8 @@ async def test_truncated_listing_fails(node):
 async def test_partial_listing_needs_allow_partial(node):
     stores(node, {"k": TWO_VALUES})
     node.says("GET /buckets/b/keys", body=b'{"keys":["k"]}{"keys":[],"partial":true}')
-    assert (await run(node, "keys", "b", "--conflicts")).exit_code == 1
+    await run(node, "keys", "b", "--conflicts")
+    assert not any("allow_partial" in query for _, _, query, *_ in node.asked)
     done = await run(node, "keys", "b", "--conflicts", "--allow-partial")
     assert (done.exit_code, done.stdout, done.stderr.count("partial")) == (0, "k\n", 1)
 

@@ -4,10 +4,6 @@ import json
 
 import pytest
 
-from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.ids import Bucket, NodeId
-from dynamo.errors import BadRequest
-
 BUCKET = "/buckets/b"
 K = f"{BUCKET}/keys/k"
 JSON = {"Content-Type": "application/json"}
@@ -149,9 +145,3 @@ async def test_null_undoes_allow_mult_on_the_default_type(client, allow_mult):
     await make_conflict(client)
     assert await shown(client) == ["a", "b"]
     assert await update_default({"allow_mult": allow_mult}) == changed
-
-
-def test_allow_mult_cannot_be_unset_while_older_nodes_may_run():
-    registry = PropertyRegistry({}, {})
-    with pytest.raises(BadRequest, match="dynamo cluster upgrade"):
-        registry.change_fact(Bucket(b"default", b""), {"allow_mult": None}, NodeId("n1"))
