@@ -68,7 +68,7 @@ class Scene:
         self.world.switch_repairs({"hinted_handoff": False, "anti_entropy": False})
 
 
-def play(story, **properties):
+def play(story, *, seed=1, **properties):
     """Run `story(scene)` in a bucket with these properties. By default, it has siblings."""
     options = WorldOptions(
         nodes=5,
@@ -85,4 +85,4 @@ def play(story, **properties):
         with application(world):
             await story(Scene(world))
 
-    in_world(1, options, scenario)
+    in_world(seed, options, scenario)

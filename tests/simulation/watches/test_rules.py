@@ -107,7 +107,8 @@ def hinted_writes_from_a_gap_are_shown_before_their_handoff():
 
     # Repeated reports of hints would also cause the second read.
     with HandoffThrottle().installed(), watch_bugs.reports_hints_only_once():
-        play(story)
+        for seed in range(1, 5):  # only about half of all worlds need that read
+            play(story, seed=seed)
 
 
 def _heal_hint_holders_in_two_steps(*, is_in_gap):
