@@ -16,7 +16,7 @@ class AnnouncedKeys:
     the holder again until its whole backlog had been delivered.
 
     Attributes:
-        version: grows whenever the holder announces further hints.
+        version: grows whenever the holder may have further hints for this replica.
         expires_s: when the announcement lapses.
     """
 
@@ -41,6 +41,12 @@ class AnnouncedKeys:
             self._filter.add(position)
         for position in (*positions, *self._postponed):
             self._delivered.pop(position, None)
+        self._postponed.clear()
+
+    def forget_deliveries(self) -> None:
+        """Await every announced key again, and ignore the replies to earlier requests."""
+        self.version += 1
+        self._delivered.clear()
         self._postponed.clear()
 
     def select_awaited(self, keys: Iterable[bytes]) -> list[bytes]:

@@ -74,6 +74,7 @@ class AwaitedHints(Part):
         self._view = view
         self._stragglers = stragglers
         self._holders = HintHolders(ctx, send, stragglers)
+        view.on_placement.append(self._forget_deliveries)
 
     def handlers(self) -> Handlers:
         return {AnnounceHints: self._on_announcement}
@@ -94,6 +95,11 @@ class AwaitedHints(Part):
                 reaches_sender=holder in self._view.reachable,
             )
         )
+
+    def _forget_deliveries(self) -> None:
+        """Once a key has moved here, the hints for its former primaries are this node's too."""
+        for announced in self.by_holder.values():
+            announced.forget_deliveries()
 
     def find_holders(self, keys: Sequence[bytes]) -> KeysByHolder:
         """The holders that a read of these keys should wait for, each with its keys."""

@@ -34,6 +34,12 @@ def test_reads_are_fresh_while_hints_are_pending(name):
 
 
 @pytest.mark.slow
+def test_new_primary_asks_for_hints_again_when_a_move_ends():
+    seed = 72008
+    assert not run_plan(seed, draw(seed)).violations
+
+
+@pytest.mark.slow
 def test_pending_hints_cause_stale_reads_and_lost_writes_with_the_switch_off():
     plan = HealingPlan(rounds=(Round(fault="kill"),), hints_before_reads=False)
     found = ({one.rule for one in run_plan(seed, plan).violations} for seed in range(10))
