@@ -6,6 +6,7 @@ from tests.planted import healing_bugs
 from tests.search import SEARCH
 from tests.simulation.swarm.healing.plans import EVENTS, FAULTS, RELEASES, HealingPlan, Round, draw
 from tests.simulation.swarm.healing.trial import run_plan
+from tests.simulation.swarm.runner import HEALING, run
 
 pytestmark = pytest.mark.simulation
 
@@ -35,8 +36,8 @@ def test_reads_are_fresh_while_hints_are_pending(name):
 
 @pytest.mark.slow
 def test_new_primary_asks_for_hints_again_when_a_move_ends():
-    seed = 72008
-    assert not run_plan(seed, draw(seed)).violations
+    result = run(72008, only=HEALING)
+    assert not result.violations, str(result)
 
 
 @pytest.mark.slow
