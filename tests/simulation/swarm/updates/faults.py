@@ -20,6 +20,9 @@ class UpdateFaults(Faults):
         """Record what the faults mean for a request of the round that has just settled."""
         request.settled_s = self._site.now_s()
         request.is_calm = True
+        request.meets_freeze = fault == "stalls" and any(
+            request.began_s <= stall.began_s <= request.ended_s for stall in self._slow_periods
+        )
         for period in self._periods:
             if request.ended_s < period.began_s or period.recovered_s < request.began_s:
                 continue

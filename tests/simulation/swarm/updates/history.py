@@ -37,6 +37,7 @@ class Request:
         has_conflict: it has found siblings.
         is_old: it began at feature level 13.
         is_calm: its nodes could reach most primaries throughout.
+        meets_freeze: a node froze while it was in flight.
         faults: the periods in which a node or link was down, during it or shortly before it.
         side: the nodes on its side of a partition that lasted throughout.
         settled_s: from then on, every replica has it, or none ever will.
@@ -57,6 +58,7 @@ class Request:
     has_conflict: bool = False
     is_old: bool = False
     is_calm: bool = False
+    meets_freeze: bool = False
     faults: list[Period] = field(default_factory=list)
     side: set[str] | None = None
     settled_s: float = math.inf

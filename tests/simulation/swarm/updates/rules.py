@@ -358,6 +358,8 @@ class KeyCheck:
                 continue
             if request.step == "delete_if_match" and "ConditionFailed" in request.error:
                 continue
+            if request.meets_freeze and "coordinator changed during the write" in request.error:
+                continue  # a coordinator that is replaced in mid-write cannot know the outcome
             if not request.faults:
                 yield f"{request.step} {request.number} has failed in a healthy cluster"
             if request.meets_onset or len(request.faults) > 1 or not self._primaries:
