@@ -158,7 +158,7 @@ class SloppyWriters(GuardClients):
             answer = await ask_http(node, "POST", path, '{"add": "x"}')
             is_stored = answer.is_ok
         elif kind == "create":
-            path = f"/types/carts/buckets/new/keys/{began_s}?timeout=10000"
+            path = f"/types/carts/buckets/new/keys/{began_s}?timeout=10000&sloppy_condition=true"
             answer = await ask_http(node, "PUT", path, VALUE, if_absent=True)
             is_stored = answer.is_ok
         elif kind.islower():
