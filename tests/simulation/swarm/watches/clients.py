@@ -167,6 +167,8 @@ class WatchClient:
         if self.bucket.kind == "consistent":  # its clocks are not cumulative
             has_values = state.content and last.content
             return has_values and state.content < last.content and not self.bucket.was_restored
+        if name in self.failing and state.content == last.content == ():
+            return False  # the event only ends an error, and the key is still missing
         if self.is_slow or covers(state.clock, last.clock) or not covers(last.clock, state.clock):
             return False
         # A primary that has had the newer state all along cannot have confirmed that it is gone.
