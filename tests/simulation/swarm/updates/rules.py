@@ -135,7 +135,8 @@ class KeyCheck:
         if write.step not in OVERWRITES:
             return False
         if write.is_cut_off_from(other):
-            return False
+            # An unanswered overwrite can finish its read after healing, and find an earlier write.
+            return not write.is_acknowledged and other.ended_s < write.began_s
         return other.began_s <= self._latest_effect_s(write)
 
     def _latest_effect_s(self, write):
