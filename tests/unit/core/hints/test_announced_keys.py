@@ -49,6 +49,15 @@ def test_delivered_key_is_not_awaited_again():
     assert announced.select_awaited(KEYS) == [KEYS[1]]
 
 
+def test_replies_from_before_a_move_are_forgotten_even_if_they_arrive_after_it():
+    announced = AnnouncedKeys(filter_of(KEYS[:2]), now_s=0)
+    asked_version = announced.version
+    announced.record_delivered(KEYS[:1], asked_version, 10)
+    announced.forget_deliveries()
+    announced.record_delivered(KEYS[1:2], asked_version, 10)
+    assert announced.select_awaited(KEYS) == KEYS[:2]
+
+
 def test_delivery_does_not_hide_another_key_at_the_same_position():
     by_position = {}
     for number in range(10**5):
