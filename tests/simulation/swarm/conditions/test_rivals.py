@@ -105,6 +105,17 @@ def test_write_does_not_wait_for_a_lagging_primary_with_slow_links(bucket_type):
     in_world(1, OPTIONS, scenario)
 
 
+def test_lagging_primary_leaves_the_term_to_a_sender_that_is_unaware_of_the_lag():
+    async def scenario(world):
+        await world.start_all()
+        key = Key(b"race-strict", b"b", b"k")
+        first, second, _ = set_views(world, key, VIEWS["only the first knows that it lags"])
+        assert await create(world, key, second) == 204
+        return [bool(world.node(n).terms.current_term(encode_key(key))) for n in (first, second)]
+
+    assert in_world(1, OPTIONS, scenario) == [False, True]
+
+
 def test_recovered_primary_waits_for_a_rival_that_is_still_sending_its_value(monkeypatch):
     record = LastConditionalWrites.record
     options = replace(OPTIONS, settings=replace(OPTIONS.settings, read_repair=False))
