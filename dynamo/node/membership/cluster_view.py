@@ -377,11 +377,20 @@ class ClusterView:
 
     def primaries(self, key: bytes) -> tuple[NodeId, ...]:
         """The primaries of an encoded key; empty while its bucket type is unknown to this node."""
+        preference = self._preference_list_of(key)
+        return () if preference is None else preference.primaries
+
+    def successors_of(self, node: NodeId, key: bytes) -> tuple[NodeId, ...]:
+        """The new replicas of an encoded key that is moving away from `node`; otherwise empty."""
+        preference = self._preference_list_of(key)
+        if preference is None or node in preference.replica_sets[-1]:
+            return ()
+        return preference.newcomers
+
+    def _preference_list_of(self, key: bytes) -> PreferenceList | None:
         bucket_type, bucket, _ = decode_key(key)
         properties = self.properties.properties_of(Bucket(bucket_type, bucket))
-        if properties is None:
-            return ()
-        return self.preference_list(key, properties.n_val).primaries
+        return None if properties is None else self.preference_list(key, properties.n_val)
 
     def reachable_storage_nodes(self) -> set[NodeId]:
         """The reachable nodes that hold partitions. This excludes gateways."""

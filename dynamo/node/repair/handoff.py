@@ -13,7 +13,8 @@ is sent: deleted keys are collected once no node has a hint for them, so a hint 
 stored must not be sent. On a slow link it may then wait in memory (`peers/slow_links/`).
 
 If the target was removed, or the key has moved away from it, a hint is sent to the current
-primaries of the key, and dropped after all of them have confirmed.
+primaries of the key, and dropped after all of them have confirmed. While the key is still moving
+away, the hint is sent to the target and to the key's new replicas.
 
 Hints for large collections do not include the chunks, which can take a long time to copy. A second
 task delivers these hints, so that they do not delay the others.
@@ -329,7 +330,7 @@ class Handoff(Part):
 
         def drop() -> None:
             self.progress.record_delivery(target)
-            if receivers != (target,):
+            if target not in receivers:
                 self._counters.hints_rehomed += 1
             if awaits_drop:
                 self._hints.remove_delivered(target, key, state, on_dropped)
@@ -387,11 +388,14 @@ class Handoff(Part):
     def receivers(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
         """The nodes that must get a hint: its target, or all primaries if the target is not one.
 
-        Empty while any of these primaries is unreachable.
+        Empty while any of these primaries is unreachable. If the key is moving away from the
+        target, its reachable new replicas get the hint too, because they may already have copied
+        the target's keys.
         """
         primaries = self._view.primaries(key)
         if (target in primaries or not primaries) and not self._view.is_removed(target):
-            return (target,)
+            successors = self._view.successors_of(target, key)
+            return (target, *filter(self._view.reachable.__contains__, successors))
         primaries = tuple(node for node in primaries if not self._view.is_removed(node))
         return primaries if self._view.reachable.issuperset(primaries) else ()
 
@@ -497,7 +501,7 @@ class Handoff(Part):
             with self.progress.copying_collection(target):
                 await self._deliver_collection_hint(node, target, key)
         self.progress.record_delivery(target)
-        if receivers != (target,):
+        if target not in receivers:
             self._counters.hints_rehomed += 1
         self._hints.remove_delivered(target, key, state, _log_failed_drop)
         return True
