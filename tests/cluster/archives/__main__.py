@@ -36,6 +36,16 @@ def run(*command):
     ).stdout
 
 
+async def roll_back_a_key(program, node, connection, dump):
+    """Store a value that a restore has written. Returns the read that shows it."""
+    path = "/buckets/rolled-back/keys/k"
+    await connection.send("PUT", path, b"restored")
+    run(*program, "dump", dump, "--bucket", "rolled-back", "--node", node.url)
+    await connection.send("PUT", path, b"undone")
+    run(*program, "restore", dump, "--roll-back", "--node", node.url)
+    return ["object", path]
+
+
 async def write_data(program, version, home, base_port):
     node = SingleNode(home, base_port, has_redis=version >= (0, 2), tombstone_collection=False)
     at_node = "--node", node.url
@@ -49,6 +59,8 @@ async def write_data(program, version, home, base_port):
         dormant = {"props": dormant_properties(version)}
         await connection.send_json("PUT", "/buckets/dormant/props", dormant)
         reads = await write_sample(connection, version, "stopped")
+        if version >= (0, 15):
+            reads.append(await roll_back_a_key(program, node, connection, home / "before.dump"))
     # The second half of the sample stays in the log, because the node is killed.
     async with node.running(program) as connection:
         reads += await write_sample(connection, version, "killed")

@@ -259,6 +259,29 @@ async def _write_with_the_default_policy(node, prefix):
     return [["object", f"{path}/{key}"] for key in keys]
 
 
+async def _write_transactions(node, prefix):
+    bucket = {"type": "consistent", "bucket": f"{prefix}-transactions"}
+    path = f"/types/consistent/buckets/{prefix}-transactions/keys"
+    await node.send("PUT", f"{path}/deleted", b"old")
+    entries = {"key": "written", "value": "new"}, {"key": "deleted", "action": "delete"}
+    await node.send_json("POST", "/transactions", {"keys": [bucket | one for one in entries]})
+    a, b, c, renamed = keys = [f"{prefix}-atomic-{name}" for name in ("a", "b", "c", "renamed")]
+    await node.command("MSET", a, "1", b, "2", c, "3")
+    await node.command("DEL", a, renamed)
+    await node.command("RENAME", b, renamed)
+    return [["object", f"{path}/written"], ["object", f"{path}/deleted"], ["redis", "MGET", *keys]]
+
+
+async def _write_updates(node, prefix):
+    """Write an ordered update that keeps its attributes, and a lease on a missing key."""
+    path = f"/buckets/{prefix}-updated/keys"
+    attributes = {"X-Riak-Meta-Author": "alice", "X-Riak-Index-team_bin": "red"}
+    await node.send("PUT", f"{path}/kept?ttl_s={TTL_S}", b"old", TEXT | attributes)
+    await node.send("PUT", f"{path}/kept?keep=all", b"new", TEXT | {"If-Match": "*"})
+    await node.send("POST", f"{path}/leased/lease")
+    return [["object", f"{path}/kept"], ["object", f"{path}/leased"]]
+
+
 _WRITERS = (
     ((0, 1), _write_objects),
     ((0, 1), _write_properties),
@@ -270,5 +293,7 @@ _WRITERS = (
     ((0, 4), _write_list),
     ((0, 6), _write_consistent_objects),
     ((0, 14), _write_with_the_default_policy),
+    ((0, 15), _write_transactions),
+    ((0, 15), _write_updates),
 )
 """Each part of the sample, with the first release that can write it."""
