@@ -20,15 +20,17 @@ A restore also puts old content under a new clock, which may cover a newer dump.
 recognized by what a restore preserves: the clock inside a data type, and the write time of a plain
 object. Write times only decide whether a conflict is reported; they never cause an overwrite.
 
-Dumped values cannot keep their dots in two cases:
+Dumped values cannot keep their dots in three cases:
 
 * The cluster's clock of the key covers them, as after a delete.
 * The dump is of this very cluster, which has since deleted the key and collected its tombstone. The
   actor of a dumped value may still run. It would give its next write of the key the dot after the
   dumped one (`Siblings.write`), which it has used before. A context from before the delete, or a
   tombstone that one replica still has, would then replace a write that it has never seen.
+* A delete or touch in the dump applies to a value only through that value's restore entry
+  (`core/expiry/restore_entries.py`). The later start of this restore would undo that change.
 
-In both cases the values are *reissued*: they get new dots, under an actor that never writes. That
+In these cases the values are *reissued*: they get new dots, under an actor that never writes. That
 actor is a hash of the states, so two concurrent restores make the same dots. The values lose their
 ordering stamps (`core/versioning/stamps.py`), since later writes with higher stamps would hide
 them.
@@ -131,8 +133,8 @@ def restore_decoded(
     if held.is_empty or (
         covers(dumped.version_vector(), live.seen) and not covers(live.seen, old.seen)
     ):
-        writes = {actor: held.entries[actor] for actor in _dots_seen_by(held)}
-        keeps_dots = not is_own and dumped.clock().covers(Siblings(writes).clock())
+        covers_held = dumped.clock().covers(_writes_in(held).clock())
+        keeps_dots = covers_held and _may_keep_dots(dumped, is_own=is_own)
         return "restored", dumped if keeps_dots else replace_with_dumped(dumped, held)
     if not live.shown:
         outcome: Outcome = (
@@ -222,6 +224,20 @@ class DecodedState(Struct, frozen=True):
 
 def _dots_seen_by(state: Siblings) -> Context:
     return without_restore_entries(state.version_vector())
+
+
+def _writes_in(state: Siblings) -> Siblings:
+    return Siblings({actor: state.entries[actor] for actor in _dots_seen_by(state)})
+
+
+def _may_keep_dots(dumped: Siblings, *, is_own: bool) -> bool:
+    """Whether the dumped values need no new dots, unless the cluster's clock covers theirs."""
+    if is_own:
+        return False
+    writes = _writes_in(dumped)
+    if len(writes.entries) == len(dumped.entries):
+        return True
+    return expiry_times.values_with_expiry(writes) == expiry_times.values_with_expiry(dumped)
 
 
 def _dots_seen_by_content(values: list[Value]) -> Context:
@@ -367,9 +383,9 @@ def _superseded_dots(state: Siblings) -> set[Dot]:
 
 
 def _merged(dumped: Siblings, held: Siblings, *, is_own: bool) -> Siblings:
-    if is_own or not dumped.clock().count_unseen_by(held.clock()):
-        return _with_new_dots(dumped, held.supersede(dumped.version_vector()))
-    return held.merge(dumped)
+    if _may_keep_dots(dumped, is_own=is_own) and dumped.clock().count_unseen_by(held.clock()):
+        return held.merge(dumped)
+    return _with_new_dots(dumped, held.supersede(dumped.version_vector()))
 
 
 def replace_with_dumped(dumped: Siblings, held: Siblings) -> Siblings:
