@@ -11,8 +11,6 @@ Each node has the same CPU quota, which represents one core. HAProxy has none, a
 machine, and its CPU time is reported relative to that of the nodes.
 
 Requires HAProxy, root on Linux, and an otherwise idle machine.
-
-In the manual's runs, the only failed requests were sent directly to a primary with one node down.
 """
 
 import argparse

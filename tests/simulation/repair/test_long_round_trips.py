@@ -1,6 +1,6 @@
 """Bandwidth limits every repair, however long the round trip is.
 
-Run with `-s` to see the times that `docs/reference/performance.md` records.
+Run with `-s` to see the times.
 """
 
 import asyncio
