@@ -28,8 +28,9 @@ from `dynamo`, as in `from dynamo import Client`. For a tutorial with examples, 
 
 The signatures are those of the asyncio client, and also apply to the
 [blocking client](#blocking-client). Times are in seconds if their name ends in `_s`, and in
-milliseconds if it ends in `_ms`. `T` is the value type of a bucket's codec. A class that is
-marked "not exported" appears only within other results, and cannot be imported from `dynamo`."""
+milliseconds if it ends in `_ms`. `T` is the value type of a bucket's codec, and `**options` are
+[request options](#request-options). A class that is marked "not exported" appears only within other
+results, and cannot be imported from `dynamo`."""
 
 _BLOCKING = """\
 Each blocking class has the same methods, parameters and exceptions as its asyncio counterpart. Call
@@ -145,8 +146,7 @@ def python_reference_page():
         ],
     }
 
-    contents = "\n".join(f"* [{one}](#{_anchor(one)})" for one in [*sections, "Type aliases"])
-    parts = [NOTICE, "# Python API reference", _INTRODUCTION, contents]
+    parts = [NOTICE, "# Python API reference", _INTRODUCTION]
     for heading, entries in sections.items():
         parts.append(f"## {heading}")
         parts += [_link(part, anchors, heading) for part in introductions.get(heading, ())]
@@ -340,10 +340,7 @@ def _describe_method(cls, method):
         code = f"{node.name}: {returns}  # read-only property"
     else:
         code = "\n".join([*(f"@{decorator}" for decorator in decorators), signature])
-    parts = [_code_block(code), *_describe_docstring(method.docstring)]
-    if options := re.search(r"\*\*options: Unpack\[(\w+)\]", signature):
-        parts.insert(1 + len(method.docstring.paragraphs), f"Keyword options: `{options[1]}`.")
-    return parts
+    return [_code_block(code), *_describe_docstring(method.docstring)]
 
 
 def _describe_docstring(docstring):

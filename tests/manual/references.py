@@ -32,7 +32,10 @@ _BYTES = "an integer number of bytes, from 1 MiB (1048576) to 64 TiB"
 _USUAL_VALUES = {
     _SECONDS,
     _BYTES,
+    f"{_SECONDS}, or 0",
     "true or false",
+    'a path, or ""',
+    "a table of bucket properties",
     "the path of a directory",
     "a host name or address without a port",
     'a host name or address without a port, or ""',
@@ -42,6 +45,9 @@ _USUAL_VALUES = {
 """Allowed values that the page of settings states once, or that a setting's meaning implies."""
 
 _CONNECTION_OPTIONS = ("--node", "--user", "--login-file", "--ca-file", "--config")
+
+_REPEATED_WORDS_MAX = 12
+"""Options with a longer description refer to the first command that has them."""
 
 _ENVIRONMENT = """\
 ## Environment variables
@@ -171,7 +177,8 @@ def _describe_own_options(context, contexts, common):
     references = []
     for earlier in contexts[: contexts.index(context)]:
         same = [option for option in own if option in _split_options(earlier, common)[0]]
-        if len(same) > 1 and not _is_fault_verb(earlier):
+        is_long = sum(len(meaning.split()) for _, meaning in same) > _REPEATED_WORDS_MAX
+        if is_long and not _is_fault_verb(earlier):
             own = [option for option in own if option not in same]
             names = ", ".join(declaration for declaration, _ in same)
             references.append((names, f"As for {_link_command(earlier)}."))
@@ -194,7 +201,7 @@ def _text(help_text):
     return "\n\n".join(
         f"```text\n{text[2:]}\n```" if text.startswith("\b\n") else text
         for text in paragraphs
-        if not text.startswith("\b\nExample")
+        if not text.startswith(("\b\nExample", "\b\nTo get started"))
     )
 
 
