@@ -400,6 +400,7 @@ def test_newer_write_survives_a_delayed_one(tmp_path, monkeypatch, name, route):
 @pytest.mark.parametrize("name", WAITS)
 @pytest.mark.parametrize("has_backlog", [False, True], ids=["alone", "backlog"])
 @pytest.mark.parametrize("route", ["direct", "tls"])
+@pytest.mark.sample_combinations
 def test_newer_write_survives_a_hidden_close(tmp_path, monkeypatch, name, has_backlog, route):
     """The client waits for longer than the manual asks, which is shortened here."""
     extend_timeouts(monkeypatch, name)

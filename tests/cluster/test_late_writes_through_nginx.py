@@ -18,6 +18,7 @@ PATH = "/buckets/b/keys/k"
 
 @pytest.mark.parametrize("proxy", ["nginx", "haproxy-by-key"])
 @pytest.mark.parametrize("skew_s", [-3600, 3600])
+@pytest.mark.sample_combinations
 async def test_timed_out_put_does_not_replace_a_newer_value(tmp_path, skew_s, proxy):
     async def has_late_response():
         return bool(relay.late_responses)

@@ -109,6 +109,7 @@ async def test_healthy_cluster_conforms_to_schema(cluster: LocalCluster, tmp_pat
     await require_unharmed(first, *others)
 
 
+@pytest.mark.costly("conformance/test_schemathesis.py", "test_healthy_cluster_conforms_to_schema")
 async def test_cluster_with_dead_node_conforms_to_schema(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:

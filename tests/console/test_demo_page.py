@@ -638,6 +638,9 @@ async def test_page_names_the_proxy_and_links_to_the_console(tab, demo):
     await console.close()
 
 
+@pytest.mark.costly(
+    "console/test_demo_page.py", "test_diagram_matches_the_trace_of_a_healthy_write"
+)
 async def test_page_fits_a_laptop_after_two_restarts_and_a_join(page, tmp_path):
     """Uses its own demo, because a join changes the placement."""
     async with start_demo(tmp_path / "data", base_port=free_base_port(12)) as demo:

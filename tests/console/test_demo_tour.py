@@ -76,6 +76,9 @@ async def test_tour_pauses_and_restores_a_partition_that_was_healed(tab):
 
 
 @on_five_nodes
+@pytest.mark.costly(
+    "console/test_demo_tour.py", "test_tour_pauses_and_restores_a_partition_that_was_healed"
+)
 async def test_tour_pauses_and_restores_a_node_that_was_killed(tab):
     await take_steps(tab, 1, 2)
     await tab.do("kill n4")
@@ -90,6 +93,9 @@ async def test_tour_pauses_and_restores_a_node_that_was_killed(tab):
 
 @on_five_nodes
 @pytest.mark.filterwarnings("ignore:unconfirmed-change", "ignore:hidden-siblings")
+@pytest.mark.costly(
+    "console/test_demo_tour.py", "test_tour_pauses_and_restores_a_partition_that_was_healed"
+)
 async def test_tour_resets_the_bucket_and_notices_a_change_on_one_side(tab, demo):
     await set_properties(demo, "n1", "carts", allow_mult=False)
     await take_steps(tab, 1, 9)
@@ -106,6 +112,9 @@ async def test_tour_resets_the_bucket_and_notices_a_change_on_one_side(tab, demo
 
 
 @on_three_nodes
+@pytest.mark.costly(
+    "console/test_demo_tour.py", "test_tour_pauses_and_restores_a_partition_that_was_healed"
+)
 async def test_sign_up_captions_give_the_observed_reasons(tab):
     await tab.page.set_viewport_size(SMALL)
     await take_steps(tab, 1, 11)

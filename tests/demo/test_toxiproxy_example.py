@@ -27,6 +27,7 @@ def test_example_passes(dynamo_cluster):
         assert len(client.bucket("carts").get("bob", pr=3).siblings) == 2
 
 
+@pytest.mark.costly("demo/test_toxiproxy_example.py", "test_example_passes")
 def test_example_fails_without_hinted_handoff_and_repair(dynamo_cluster):
     dynamo_cluster.reset(hinted_handoff=False, read_repair=False, anti_entropy=False)
     with pytest.raises(AssertionError, match="never reached the primaries"):

@@ -110,6 +110,9 @@ async def test_keys_stay_linearizable_under_mixed_faults(cluster):
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.costly(
+    "simulation/swarm/conditions/test_updates.py", "test_concurrent_updates_of_one_key_are_not_lost"
+)
 def test_contended_updates_all_complete(cluster):
     updates = sized(15, thorough=50)
 

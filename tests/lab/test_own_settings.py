@@ -81,6 +81,7 @@ def test_quorums_are_the_rows_of_the_map(tmp_path, command, field):
     assert (run / "charts/cap-map.png").exists()
 
 
+@pytest.mark.costly("lab/test_own_settings.py", "test_experiment_file_report_draws_the_map")
 def test_documented_file_gives_the_results_of_cap(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     page = (SAMPLE.parents[1] / "docs/learn/your-experiments.md").read_text()

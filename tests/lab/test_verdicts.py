@@ -127,6 +127,9 @@ def test_correct_store_passes_first_experiment(toxiproxy_bin, tmp_path):
 @pytest.mark.parametrize(
     "experiment", ["replaced-node", pytest.param("growth-in-split", marks=pytest.mark.thorough)]
 )
+@pytest.mark.costly(
+    "unit/test_simulated_lab_run.py", "test_correct_store_passes_simulated_network_partition"
+)
 def test_correct_store_passes_rebalancing_experiments(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "refuse") == (PASS, {})
 

@@ -60,6 +60,7 @@ def wait_until_writers_exit(process):
     assert process.stdout.read() == ""
 
 
+@pytest.mark.costly("platforms/test_macos.py", "test_both_fixtures_work")
 def test_fault_search_fails_readme_example_with_a_network_partition(tmp_path):
     example = re.search(r"```python\n(.*?)```", README.read_text(), re.S)[1]
     assert "cut off from" in run_pytest(tmp_path, example)
