@@ -24,6 +24,8 @@ from tests.support.extras import installation_hint, missing_test_packages
 from tests.support.journal import Journal, read_journal
 from tests.support.selection import (
     CORE_PATHS,
+    LEFT_TO_CI,
+    REGULAR_CASES,
     TESTS,
     cases_of_turn,
     is_core,
@@ -31,6 +33,7 @@ from tests.support.selection import (
     is_trial,
     parse_shard,
     sample_combinations,
+    spread_sample,
 )
 
 pytest_plugins = [
@@ -109,6 +112,9 @@ def pytest_configure(config):
         config.stash[IS_DEFAULT_RUN] = True
         config.args = [str(TESTS / path) for path in CORE_PATHS]
         options.markexpr = "quick and core"
+        # Importing these modules would take time, although none of their tests runs.
+        left_out = [str(TESTS / entry) for entry in LEFT_TO_CI if "::" not in entry]
+        options.ignore = [*(options.ignore or ()), *left_out]
 
 
 def _start_or_resume(config):
@@ -169,12 +175,11 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker("core")
         if is_trial(item.path):
             item.add_marker("trial")
-            if "costly" in markers:  # the thorough step runs its tests in parallel
-                item.add_marker("exclusive")
         if folder == "chaos":
             item.add_marker("chaos")
         if "linux" in markers and sys.platform != "linux":
             item.add_marker(pytest.mark.skip(reason="needs Linux"))
+    _mark_costly_cases(items)
     wanted = set(sorted(items, key=lambda item: item.nodeid)[config.option.shard])
     wanted -= _unwanted_thorough_cases(items)
     passed = set(config.stash[PASSED_EARLIER])
@@ -217,6 +222,17 @@ def _mark_further_combinations(items):
     for variants in by_function.values():
         for item in variants.keys() - sample_combinations(variants):
             item.add_marker("thorough")
+
+
+def _mark_costly_cases(items):
+    slow = [item for item in items if not any(map(item.get_closest_marker, ("quick", "thorough")))]
+    for start, count in REGULAR_CASES.items():
+        cases = [item for item in slow if item.nodeid.startswith(f"tests/{start}")]
+        for item in set(cases) - spread_sample(cases, count):
+            item.add_marker("costly")
+    for item in items:
+        if item.get_closest_marker("trial") and item.get_closest_marker("costly"):
+            item.add_marker("exclusive")  # the thorough step runs its tests in parallel
 
 
 def _is_further_seed(item):

@@ -11,12 +11,14 @@ from tests.support.selection import (
     CORE_PATHS,
     LAB_FILES_WITHOUT_TRIALS,
     LEFT_TO_CI,
+    REGULAR_CASES,
     TESTS,
     is_core,
     is_in_folders,
     is_trial,
     parse_shard,
     sample_combinations,
+    spread_sample,
 )
 
 
@@ -32,8 +34,10 @@ def test_entries_left_to_ci_exist_in_the_folders_of_the_quick_step():
     for entry in LEFT_TO_CI:
         file, _, function = entry.partition("::")
         assert is_in_folders(TESTS / file, *CORE_PATHS)
-        assert is_in_folders(TESTS / file, "simulation", "unit")
-        source = (TESTS / file).read_text()
+        assert is_in_folders(TESTS / file, "chaos", "paper", "simulation", "unit")
+        path = TESTS / file
+        modules = path.glob("test_*.py") if path.is_dir() else [path]
+        source = "".join(module.read_text() for module in modules)
         if function:
             assert f"def {function}(" in source
         else:
@@ -52,6 +56,21 @@ def test_costly_tests_name_a_cheaper_test_that_is_not_left_out_itself():
         assert not re.search(r"@pytest\.mark\.(costly|thorough)", decorators), function
 
 
+def test_sampled_tests_exist_and_keep_a_regular_case():
+    for start, count in REGULAR_CASES.items():
+        file, _, function = start.partition("::")
+        assert f"def {function or 'test_'}" in (TESTS / file).read_text(), start
+        assert count >= 1
+
+
+@pytest.mark.parametrize(
+    ("cases", "count", "expected"),
+    [("abcdef", 1, "a"), ("abcdef", 3, "ace"), ("ab", 5, "ab"), ("", 2, "")],
+)
+def test_spread_sample_takes_cases_at_even_intervals(cases, count, expected):
+    assert spread_sample(cases, count) == set(expected)
+
+
 def test_lab_file_is_a_trial_unless_it_is_listed():
     assert is_trial(TESTS / "lab/test_new.py")
     assert not is_trial(TESTS / "cluster/test_up.py")
@@ -64,6 +83,11 @@ def test_core_paths_can_name_a_single_function():
     path = TESTS / "unit/api/fairness/test_queued_requests.py"
     assert is_core(path, "test_abandoned_write_never_starts")
     assert not is_core(path, "test_half_closed_connection_is_served_without_waiting")
+
+
+def test_folder_can_be_left_to_ci_without_affecting_similar_names():
+    assert not is_core(TESTS / "unit/node/reports/test_new.py", "test_new")
+    assert is_core(TESTS / "unit/node/reports_of_peers/test_new.py", "test_new")
 
 
 HELPERS = """
