@@ -2,9 +2,13 @@
 
 Every written value has a unique name. Reads may be stale during a fault, so only *fresh* reads,
 which ran on a healthy network, must reflect all acknowledged writes.
+
+Keys that several clients share are judged by their final state, which lists the applied changes.
 """
 
 import math
+from collections import Counter
+from enum import Enum
 from typing import NamedTuple
 
 LATE_S_MAX = 10
@@ -41,6 +45,28 @@ class Read(NamedTuple):
     is_fresh: bool = True
     began_s: float = 0
     ended_s: float = 0
+
+
+class Outcome(Enum):
+    ACKNOWLEDGED = "acknowledged"
+    REFUSED = "refused"
+    UNKNOWN = "unknown"
+
+
+class Transfer(NamedTuple):
+    source: str
+    target: str
+    amount: int
+    outcome: Outcome
+
+
+class Attributes(NamedTuple):
+    """What an update must keep. The expiry is known only to within the duration of a request."""
+
+    meta: tuple[tuple[str, str], ...]
+    indexes: tuple[tuple[str, str], ...]
+    earliest_end_s: float
+    latest_end_s: float
 
 
 class Lifetimes:
@@ -200,6 +226,51 @@ def check_overwrites(history):
             if not candidates & {None, *event.names}:
                 yield f"lost: {latest}"
             yield from (f"resurrected: {name}" for name in event.names & replaced)
+
+
+def check_changes(outcomes, applied):
+    """Yield the violations of a list of applied changes, given the outcome of each attempt."""
+    times = Counter(applied)
+    yield from (f"never written: {name}" for name in times if name not in outcomes)
+    for name, outcome in outcomes.items():
+        if times[name] > 1:
+            yield f"applied {times[name]} times: {name}"
+        if outcome is Outcome.ACKNOWLEDGED and not times[name]:
+            yield f"lost: {name}"
+        if outcome is Outcome.REFUSED and times[name]:
+            yield f"refused, but applied: {name}"
+
+
+def check_transfers(transfers, snapshots, receipts):
+    """Yield the violations of accounts that begin as missing keys, which count as 0.
+
+    `snapshots` has the balances of every atomic read, and the last is final. It must result from
+    applying each transfer that has a receipt exactly once.
+    """
+    for balances in snapshots:
+        if total := sum(balance or 0 for balance in balances.values()):
+            yield f"the total is {total} instead of 0: {balances}"
+    yield from check_changes({name: sent.outcome for name, sent in transfers.items()}, receipts)
+    expected = Counter()
+    for name in transfers.keys() & receipts:
+        source, target, amount, _ = transfers[name]
+        expected[source] -= amount
+        expected[target] += amount
+    for account, balance in snapshots[-1].items():
+        if (balance or 0) != expected[account]:
+            yield f"{account} has {balance}, but its receipts add up to {expected[account]}"
+
+
+def check_attributes(created, found):
+    """Yield the attributes that updates have failed to keep."""
+    if found.meta != created.meta:
+        yield f"the metadata changed to {found.meta}"
+    if found.indexes != created.indexes:
+        yield f"the index entries changed to {found.indexes}"
+    if found.latest_end_s < created.earliest_end_s - CLOCK_ERROR_S_MAX:
+        yield "the expiry moved to an earlier time"
+    if found.earliest_end_s > created.latest_end_s + CLOCK_ERROR_S_MAX:
+        yield "the expiry was removed, or moved to a later time"
 
 
 def _may_still_run(abandoned, event):

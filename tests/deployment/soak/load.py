@@ -9,11 +9,13 @@ from contextlib import closing, contextmanager
 from functools import partial
 from http.client import HTTPException
 from itertools import product
+from operator import methodcaller
 from random import Random
 from typing import NamedTuple
 
 from tests.deployment.hosts import entered, until
 from tests.deployment.soak.checker import Read, Write, check_watch, ends_with_stale_read
+from tests.deployment.soak.contests import Transfers, Updates
 from tests.deployment.soak.protocols import (
     PATIENT_S,
     HttpConnection,
@@ -22,7 +24,9 @@ from tests.deployment.soak.protocols import (
     HttpOverwrites,
     HttpRegister,
     HttpSiblings,
+    HttpTransactions,
     RedisRegister,
+    RedisTransactions,
 )
 from tests.deployment.soak.values import names_of, value_of
 from tests.deployment.soak.watches import Watch
@@ -230,6 +234,7 @@ class Load:
         self.healthy_since_s = math.inf
         self.create_stream = partial(HttpEventStream, self._authority, self._login)
         self.clients = []
+        self.contests = []
         self.add_clients(WORKLOADS)
 
     @property
@@ -243,11 +248,21 @@ class Load:
             for (protocol, profile), share in product(workloads, IMPATIENT_SHARES)
         ]
 
+    def add_contests(self, front):
+        """They take part from the next call of `running`, and require feature level 14."""
+        front.do("""dynamo bucket-type create bank '{"consistent": true}'""")
+        front.do("dynamo bucket-type activate bank")
+        for protocol in (HttpTransactions, RedisTransactions):
+            self.contests.append(Transfers(protocol, self.namespace, self._authority, self._login))
+        self.contests.append(Updates(front))
+
     @contextmanager
     def running(self):
         stop = threading.Event()
-        with ThreadPoolExecutor(len(self.clients)) as threads:
-            runs = [threads.submit(client.run, stop) for client in self.clients]
+        loops = [client.run for client in self.clients]
+        loops += [run for contest in self.contests for run in contest.runs]
+        with ThreadPoolExecutor(len(loops)) as threads:
+            runs = [threads.submit(loop, stop) for loop in loops]
             try:
                 yield
             finally:
@@ -277,5 +292,5 @@ class Load:
 
     def find_violations(self):
         with ThreadPoolExecutor(len(self.clients)) as threads:
-            by_client = threads.map(Client.find_violations, self.clients)
-            return [violation for violations in by_client for violation in violations]
+            found = threads.map(methodcaller("find_violations"), self.clients + self.contests)
+            return [violation for violations in found for violation in violations]

@@ -14,7 +14,11 @@ PATIENT_S = 15
 
 
 class Unavailable(OSError):
-    """The store answered with a temporary error."""
+    """The store answered with a temporary error. If it is definite, the request had no effect."""
+
+    def __init__(self, message, *, is_definite=False):
+        super().__init__(message)
+        self.is_definite = is_definite
 
 
 class Connection:
@@ -78,7 +82,8 @@ class HttpConnection(Connection):
         if response.will_close:
             self.close()
         if response.status == 503:
-            raise Unavailable(content)
+            is_definite = response.getheader("X-Dynamo-Definite") == "true"
+            raise Unavailable(content, is_definite=is_definite)
         assert response.status in statuses, (method, path, response.status, content[:500])
         return response.status, content
 
@@ -153,6 +158,46 @@ class HttpOverwrites(HttpRegister):
         return values_of(json.loads(content))
 
 
+class HttpTransactions(HttpConnection):
+    """Numbers in a consistent bucket. A transaction sends the contexts of the preceding read."""
+
+    def read_numbers(self, keys):
+        path = "/types/bank/buckets/accounts/bulk/get"
+        _, content = self._request("POST", path, json.dumps({"keys": keys}).encode(), (200,))
+        results = {result["key"]: result for result in json.loads(content)["results"]}
+        self._contexts = {key: result.get("context") for key, result in results.items()}
+        numbers = dict.fromkeys(keys)
+        for key, result in results.items():
+            if result["status"] == 503:
+                raise Unavailable(result)
+            assert result["status"] in (200, 404), result
+            if result["status"] == 200:
+                (numbers[key],) = map(int, values_of(result))
+        return numbers
+
+    begin = read_numbers
+
+    def commit(self, writes, timeout_s):
+        """Returns False if a key has changed since `begin`."""
+        self.timeout_s = timeout_s
+        return self._transact({key: {"value": str(number)} for key, number in writes.items()})
+
+    def read_atomically(self, keys):
+        """A bulk read is a snapshot only if a transaction confirms it. Otherwise, returns None."""
+        numbers = self.read_numbers(keys)
+        return numbers if self._transact({key: {"action": "check"} for key in keys}) else None
+
+    def _transact(self, actions):
+        entries = [
+            {"type": "bank", "bucket": "accounts", "key": key, "context": self._contexts.get(key)}
+            | action
+            for key, action in actions.items()
+        ]
+        body = json.dumps({"keys": entries}).encode()
+        status, _ = self._request("POST", "/transactions", body, (200, 412))
+        return status == 200
+
+
 class HttpEventStream(HttpConnection):
     """The connection of a watch."""
 
@@ -200,14 +245,44 @@ class RedisRegister(Connection):
         arguments = b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
         self._send(b"*%d\r\n%b" % (len(words), arguments))
         with self._socket.makefile("rb") as reply:
-            line = _without_terminator(reply.readline())
-            if line.startswith(b"-"):
-                raise Unavailable(line)
-            if line == b"$-1":
-                return None
-            if line.startswith(b"$"):
-                return _without_terminator(reply.read(int(line[1:]) + 2))
-            return line
+            return _read_reply(reply)
+
+
+class RedisTransactions(RedisRegister):
+    """Numbers in the default Redis database."""
+
+    def read_numbers(self, keys):
+        values = self._command(b"MGET", *map(str.encode, keys))
+        return {key: value and int(value) for key, value in zip(keys, values, strict=True)}
+
+    read_atomically = read_numbers
+
+    def begin(self, keys):
+        assert self._command(b"WATCH", *map(str.encode, keys)) == b"+OK"
+        return self.read_numbers(keys)
+
+    def commit(self, writes, timeout_s):
+        """Returns False if a key has changed since `begin`."""
+        assert self._command(b"MULTI") == b"+OK"
+        for key, number in writes.items():
+            assert self._command(b"SET", key.encode(), b"%d" % number) == b"+QUEUED"
+        self.timeout_s = timeout_s
+        replies = self._command(b"EXEC")
+        assert replies in (None, [b"+OK"] * len(writes))
+        return replies is not None
+
+
+def _read_reply(stream):
+    line = _without_terminator(stream.readline())
+    if line.startswith(b"-"):
+        raise Unavailable(line, is_definite=not line.startswith(b"-ERR outcome unknown"))
+    if line in (b"$-1", b"*-1"):
+        return None
+    if line.startswith(b"$"):
+        return _without_terminator(stream.read(int(line[1:]) + 2))
+    if line.startswith(b"*"):
+        return [_read_reply(stream) for _ in range(int(line[1:]))]
+    return line
 
 
 def _without_terminator(data):

@@ -1,12 +1,20 @@
+import math
+
 import pytest
 
 from tests.deployment.soak.checker import (
     TOO_LARGE,
+    Attributes,
+    Outcome,
     Read,
+    Transfer,
     Write,
+    check_attributes,
+    check_changes,
     check_overwrites,
     check_register,
     check_siblings,
+    check_transfers,
     check_watch,
     ends_with_stale_read,
 )
@@ -15,10 +23,20 @@ PUT_A = Write("a", is_acknowledged=True)
 PUT_B = Write("b", is_acknowledged=True)
 DELETE_A = Write(None, is_acknowledged=True, seen={"a"})
 EXPIRING_A = Write("a", is_acknowledged=True, began_s=0, ended_s=2, ttl_s=30)
+TRANSFERS = {
+    "paid": Transfer("x", "y", 1, Outcome.ACKNOWLEDGED),
+    "denied": Transfer("x", "y", 10, Outcome.REFUSED),
+    "unsure": Transfer("x", "y", 100, Outcome.UNKNOWN),
+}
+CREATED = Attributes((("owner", "ann"),), (("n_int", "7"),), earliest_end_s=60, latest_end_s=62)
 
 
 def unanswered(write):
     return write._replace(is_acknowledged=False)
+
+
+def moved(amount):
+    return {"x": -amount, "y": amount, "unused": None}
 
 
 def read_at(time_s, *names, is_fresh=True):
@@ -159,3 +177,56 @@ def test_response_to_a_delete_must_not_contain_a_deleted_value(remaining, violat
 )
 def test_watch_must_equal_a_read(shown, found, is_wrong):
     assert any(check_watch(shown, found)) == is_wrong
+
+
+@pytest.mark.parametrize(
+    ("applied", "violations"),
+    [
+        (["paid"], []),
+        (["unsure", "paid"], []),
+        (["unsure"], ["lost: paid"]),
+        (["paid", "paid"], ["applied 2 times: paid"]),
+        (["unsure", "paid", "unsure"], ["applied 2 times: unsure"]),
+        (["paid", "denied"], ["refused, but applied: denied"]),
+        (["paid", "other"], ["never written: other"]),
+    ],
+)
+def test_change_must_be_applied_as_its_outcome_says(applied, violations):
+    outcomes = {name: transfer.outcome for name, transfer in TRANSFERS.items()}
+    assert list(check_changes(outcomes, applied)) == violations
+
+
+@pytest.mark.parametrize(
+    ("snapshots", "receipts", "violations"),
+    [
+        ([moved(0), moved(1)], ["paid"], []),
+        ([moved(101)], ["paid", "unsure"], []),
+        ([{"x": -1, "y": None}, moved(1)], ["paid"], ["the total is -1"]),
+        ([moved(0)], [], ["lost: paid"]),
+        ([moved(11)], ["paid", "denied"], ["refused, but applied: denied"]),
+        ([moved(0)], ["paid"], ["x has 0", "y has 0"]),
+        ([moved(2)], ["paid"], ["x has -2", "y has 2"]),
+        ([moved(101)], ["paid"], ["x has -101", "y has 101"]),
+        ([moved(1)], ["paid", "unsure"], ["x has -1", "y has 1"]),
+    ],
+)
+def test_transfer_must_be_atomic_and_applied_at_most_once(snapshots, receipts, violations):
+    found = list(check_transfers(TRANSFERS, snapshots, receipts))
+    assert len(found) == len(violations)
+    assert all(map(str.startswith, found, violations))
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_wrong"),
+    [
+        ({"earliest_end_s": 61, "latest_end_s": 70}, False),
+        ({"earliest_end_s": 50, "latest_end_s": 61}, False),
+        ({"earliest_end_s": 63, "latest_end_s": 70}, True),
+        ({"earliest_end_s": 50, "latest_end_s": 59}, True),
+        ({"earliest_end_s": math.inf, "latest_end_s": math.inf}, True),
+        ({"meta": ()}, True),
+        ({"indexes": ()}, True),
+    ],
+)
+def test_updates_must_keep_the_attributes(changes, is_wrong):
+    assert any(check_attributes(CREATED, CREATED._replace(**changes))) == is_wrong

@@ -5,6 +5,7 @@ It takes about 25 minutes. Add `-rP` to see the measurements.
 
 import math
 import time
+from collections import Counter
 from itertools import cycle, product
 
 import pytest
@@ -23,6 +24,7 @@ WARM_UP_S = 45
 FAULT_DURATIONS_S = (20, 3, 12)
 SETTLE_S = 2
 HEALTHY_S = 15
+CONTEST_SUCCESSES_MIN = SOAK_S / 2
 GROWTH_MAX = {
     "memory_own_bytes": 32e6,
     "open_files": 5,
@@ -77,12 +79,14 @@ def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, t
             with load.watching():
                 time.sleep(WARM_UP_S)
         load.add_clients(DEFAULT_POLICY_WORKLOADS)
+        load.add_contests(machines[FRONTS["front"]])
         before = cluster.measure_idle_resources()
         warm_up_counts = {client: client.counts.copy() for client in load.clients}
 
         with load.watching(), load.running():
             slow_links = inject_faults(cluster, load)
         counts = {client: client.counts - warm_up_counts[client] for client in load.clients}
+        contest_counts = {contest: sum(contest.counts, Counter()) for contest in load.contests}
         after = cluster.measure_idle_resources()
         violations = load.find_violations()
         task_failures = [cluster.read_statistics(node)["task_failures_total"] for node in NODES]
@@ -91,6 +95,8 @@ def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, t
     (tmp_path / "nodes.log").write_text(logs)
     for client in load.clients:
         tell(f"{client.name}: {dict(warm_up_counts[client])}, then {dict(counts[client])}")
+    for contest, count in contest_counts.items():
+        tell(f"{contest.name}: {dict(count)}")
     for watch in load.watches:
         tell(f"{watch.name}: {dict(watch.counts)}")
     for highest in slow_links:
@@ -106,6 +112,11 @@ def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, t
             assert count[outcome] > 0, (client.name, outcome)
         assert count["errors"] < count["reads"] / 4, client.name
         assert count["timeouts"] > 0 or not client.impatient_share, client.name
+    for contest, count in contest_counts.items():
+        for outcome in contest.successes:
+            assert count[outcome] >= CONTEST_SUCCESSES_MIN, (contest.name, outcome)
+        for outcome in ("lost races", "refused", "unknown"):
+            assert count[outcome] > 0, (contest.name, outcome)
     for kind in ("states", "large states", "expiries"):
         assert any(watch.counts[kind] for watch in load.watches), kind
     for highest, address in product(slow_links, SLOW_ENDS):
