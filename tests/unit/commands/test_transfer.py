@@ -283,7 +283,7 @@ async def test_import_rejects_json_together_with_a_value(at, file):
     assert (done.exit_code, "only one" in done.stderr, await texts(at)) == (1, True, {})
 
 
-@pytest.mark.parametrize("text", ["", "\n \n", "key,value\n"])
-async def test_import_accepts_the_export_of_an_empty_bucket(at, file, text):
+@pytest.mark.parametrize(("text", "status"), [("", 1), ("\n \n", 1), ("key,value\n", 0)])
+async def test_import_rejects_a_file_without_a_record_or_header(at, file, text, status):
     done = await run(at, "import", "b", file(text))
-    assert (done.exit_code, "imported 0 keys" in done.output) == (0, True)
+    assert (done.exit_code, "is empty" in done.stderr) == (status, bool(status))

@@ -8,6 +8,7 @@ import tracemalloc
 from contextlib import suppress
 from datetime import UTC, datetime
 
+import click
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -304,8 +305,11 @@ def test_ambiguous_input_is_rejected_with_line_number(text, line):
     layout=st.sampled_from([None, KeyValueFields("key", None)]),
 )
 def test_arbitrary_text_is_parsed_or_rejected(start, rest, layout):
-    with suppress(BadLine):
-        entries(start + rest, layout)
+    try:
+        with suppress(BadLine):
+            entries(start + rest, layout)
+    except click.ClickException:  # the input is empty
+        assert not (start + rest).replace("\ufeff", "").replace("\x1a", "").strip()
 
 
 @pytest.mark.parametrize(

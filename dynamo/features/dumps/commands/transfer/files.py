@@ -37,12 +37,15 @@ def read_entries(
 
     Raises:
         BadLine: a line cannot be imported.
+        click.ClickException: the file is empty, as a failed export leaves it.
     """
     lines = itertools.dropwhile(
         lambda line: not line[1].strip(), read_numbered_lines(file, encoding)
     )
     if (first := next(lines, None)) is None:
-        return iter(())
+        raise click.ClickException(
+            "the input is empty, so nothing was imported; check the command that produced it"
+        )
     again = itertools.chain([first], lines)
     if form == "jsonl" or (form is None and first[1].lstrip().startswith(("{", "["))):
         records = read_json_lines(again, layout, note if is_redis else None)
