@@ -76,7 +76,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: dynamo}
       containers:
         - name: dynamo
-          image: dynamo:0.14.0
+          image: dynamo:0.15.0
           # Use symlinks, so that certificates can be renewed without a restart. If a pod's node has
           # left, it gets a new ID from the secret, because node IDs cannot be reused.
           command:

@@ -1,3 +1,3 @@
 """The version; the build of the distribution `dynamo-kv` reads it from here."""
 
-VERSION = "0.14.0"
+VERSION = "0.15.0"
