@@ -128,7 +128,7 @@ def test_correct_store_passes_first_experiment(toxiproxy_bin, tmp_path):
     "experiment", ["replaced-node", pytest.param("growth-in-split", marks=pytest.mark.thorough)]
 )
 @pytest.mark.costly(
-    "unit/test_simulated_lab_run.py", "test_correct_store_passes_simulated_network_partition"
+    "simulation/rebalancing/test_growth.py", "test_replacement_takes_over_dead_nodes_replica_slots"
 )
 def test_correct_store_passes_rebalancing_experiments(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "refuse") == (PASS, {})
