@@ -1,6 +1,7 @@
 """Transactions that share one key, such as a queue, are combined rather than run one by one."""
 
 import asyncio
+from random import Random
 
 import pytest
 
@@ -50,3 +51,20 @@ def measure_commits_per_s(seed, nodes_used):
 @pytest.mark.parametrize("nodes_used", [1, 3])
 def test_eight_clients_that_share_a_key_commit_100_transactions_per_second(nodes_used):
     assert measure_commits_per_s(1, nodes_used) >= COMMITS_PER_S_MIN
+
+
+def test_overlapping_msets_succeed_if_a_disk_flush_takes_100_ms():
+    """These are the commands of `redis-benchmark -t mset -c 4 -r 100`."""
+
+    async def set_keys(world, client):
+        connection = RedisConnection(world, "n1")
+        rng = Random(client)
+        for _ in range(10):
+            pairs = " ".join(f"k{rng.randrange(100)} x" for _ in range(10))
+            assert await connection.ask(f"MSET {pairs}") == ["OK"]
+
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.gather(*(set_keys(world, client) for client in range(4)))
+
+    in_world(1, WorldOptions(commit_s=(0.05, 0.15)), scenario)
