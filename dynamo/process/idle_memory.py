@@ -24,8 +24,11 @@ from dynamo.process.ticks import time_to_next_tick_s
 
 PERIOD_S: Final = 5.0
 
-_IDLE_CPU_S_MAX: Final = 0.04 * PERIOD_S
-"""An idle process uses less CPU time than this in one period, including its background work."""
+_IDLE_CPU_S_MAX: Final = 0.15 * PERIOD_S
+"""An idle process uses less CPU time than this in one period, including its background work.
+
+Heartbeats and a load balancer's TLS health checks alone take several percent of a slow core.
+"""
 
 _IDLE_REQUESTS_MAX: Final = 10
 """An idle node coordinates or stores at most this many reads and writes in one period.

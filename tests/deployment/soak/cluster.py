@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager
 from http.client import HTTPException, HTTPSConnection
 from itertools import cycle, permutations, product
 
+from tests.benchmarks.figures import tell
 from tests.deployment.guide import FRONTS
 from tests.deployment.hosts import entered, run, until
 
@@ -118,6 +119,7 @@ class Cluster:
         """Each node's lowest use of each resource in half a minute, once handoff has ended."""
         until(lambda: all(self.read_statistics(node).get("hints_held") == 0 for node in NODES))
         lowest = {}
+        cpu_s = self._read_cpu_times()
         for _ in range(6):
             time.sleep(5)
             for address, port in NODES:
@@ -127,4 +129,9 @@ class Cluster:
                 for resource in RESOURCES:
                     subject = (f"{address}:{port}", resource)
                     lowest[subject] = min(used[resource], lowest.get(subject, used[resource]))
+        used_s = [now - then for now, then in zip(self._read_cpu_times(), cpu_s, strict=True)]
+        tell(f"CPU seconds of the idle nodes, which release memory only if this is low: {used_s}")
         return lowest
+
+    def _read_cpu_times(self):
+        return [self.read_statistics(node)["cpu_seconds_total"] for node in NODES]

@@ -47,8 +47,9 @@ def periods_with_a_release(load_by_period):
         ([3] * 9, []),
         ([3, 3, 0.01, 0.01, 0.01], [2]),
         ([3, 0, 3, 0], [1, 3]),
-        ([0.4, 0, 0.4, 0, 0.4, 0], [5]),
-        ([0.4] * 9, []),
+        ([3, 0.4], [1]),
+        ([0.8, 0, 0.8, 0], [3]),
+        ([0.8] * 9, []),
     ],
 )
 def test_memory_is_released_in_the_first_idle_period_after_work(cpu_s_by_period, expected_periods):
