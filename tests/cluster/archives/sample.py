@@ -264,7 +264,7 @@ async def _write_transactions(node, prefix):
     path = f"/types/consistent/buckets/{prefix}-transactions/keys"
     await node.send("PUT", f"{path}/deleted", b"old")
     entries = {"key": "written", "value": "new"}, {"key": "deleted", "action": "delete"}
-    await node.send_json("POST", "/transactions", {"keys": [bucket | one for one in entries]})
+    await node.send_json("POST", "/transactions", {"keys": [bucket | entry for entry in entries]})
     a, b, c, renamed = keys = [f"{prefix}-atomic-{name}" for name in ("a", "b", "c", "renamed")]
     await node.command("MSET", a, "1", b, "2", c, "3")
     await node.command("DEL", a, renamed)

@@ -44,11 +44,11 @@ LOCK_TIMEOUT_S_PER_BYTE: Final = 1e-7
 LOCK_TIMEOUT_S_MAX: Final = 3.0
 """Waiters abort an attempt after a time that grows with its size, and doubles with each abort."""
 
-PATIENCE_S_MIN: Final = 0.5
-PATIENCE_S_MAX: Final = 1.5
+QUEUE_TIMEOUT_S_MIN: Final = 0.5
+QUEUE_TIMEOUT_S_MAX: Final = 1.5
 """How long a running transaction holds up others on this node. They then compete for its locks.
 
-The patience starts at the maximum, and then follows the time that recent transactions have taken to
+The timeout starts at the maximum, and then follows the time that recent transactions have taken to
 commit. Otherwise they would keep aborting each other whenever disks or nodes are slow.
 """
 
@@ -60,7 +60,7 @@ CONTENDED_S: Final = 2.0
 
 _COMBINED_TIME_FRACTION: Final = 1 / 3  # the rest is left for running each transaction alone
 _PREPARE_TIME_FRACTION: Final = 3 / 4  # the rest is left for committing and applying
-_PATIENCE_IN_COMMITS: Final = 3
+_QUEUE_TIMEOUT_IN_COMMITS: Final = 3
 _RELEASE_S: Final = 1.0
 _REMEMBERED_KEYS_MAX: Final = 1024
 _FIRST_KEYS_MAX: Final = 4
@@ -88,7 +88,7 @@ class TransactionDriver(Part):
         self._holders: dict[Key, Batch] = {}
         self._conflicts_s: dict[Key, float] = {}
         self._counts = Counter[str]()
-        self._patience_s = PATIENCE_S_MAX
+        self._queue_timeout_s = QUEUE_TIMEOUT_S_MAX
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -151,7 +151,7 @@ class TransactionDriver(Part):
         has_rival = self.is_busy(prechecks) or bool(self.recently_contended(prechecks))
         while has_rival and not changed and self._ctx.clock_s() < until_s:
             if holder := next(filter(None, map(self._holders.get, prechecks)), None):
-                await holder.has_released_keys.wait()  # within the patience
+                await holder.has_released_keys.wait()  # within the queue timeout
             if await self._steps.run_all(
                 prechecks, lambda key: self._steps.update(key, prechecks[key], until_s), record
             ):
@@ -192,7 +192,7 @@ class TransactionDriver(Part):
         waiting = self._waiting
         self._waiting = []
         batches: dict[Key, Batch] = {}
-        overdue_s = self._ctx.clock_s() - self._patience_s - PATIENCE_S_MIN
+        overdue_s = self._ctx.clock_s() - self._queue_timeout_s - QUEUE_TIMEOUT_S_MIN
         for request in waiting:
             if request.done.done():
                 continue
@@ -213,7 +213,7 @@ class TransactionDriver(Part):
 
     async def _run_batch(self, batch: Batch) -> None:
         TASK_SOURCE.set(batch.requests[0].source)
-        timer = self._ctx.loop.call_later(self._patience_s, self._let_others_start, batch)
+        timer = self._ctx.loop.call_later(self._queue_timeout_s, self._let_others_start, batch)
         try:
             await self._retry_until_decided(batch)
         finally:
@@ -252,7 +252,7 @@ class TransactionDriver(Part):
                 )
                 if is_prepared:
                     await attempt.commit(deadline_s, self._early_answers(batch, attempt))
-                    self._adjust_patience(clock_s() - attempt.began_s)
+                    self._adjust_queue_timeout(clock_s() - attempt.began_s)
                     self._counts["transactions_completed"] += len(batch.requests)
                     if len(batch.requests) > 1:
                         self._counts["transactions_combined"] += len(batch.requests)
@@ -280,9 +280,9 @@ class TransactionDriver(Part):
         error_text = f"the transaction timed out: {reason}"
         self._fail_or_split(batch, DeadlineExceeded(error_text, definite=True))
 
-    def _adjust_patience(self, commit_s: float) -> None:
-        wanted_s = max(_PATIENCE_IN_COMMITS * commit_s, self._patience_s / 2)
-        self._patience_s = min(max(wanted_s, PATIENCE_S_MIN), PATIENCE_S_MAX)
+    def _adjust_queue_timeout(self, commit_s: float) -> None:
+        wanted_s = max(_QUEUE_TIMEOUT_IN_COMMITS * commit_s, self._queue_timeout_s / 2)
+        self._queue_timeout_s = min(max(wanted_s, QUEUE_TIMEOUT_S_MIN), QUEUE_TIMEOUT_S_MAX)
 
     def _early_answers(
         self, batch: Batch, attempt: TransactionAttempt
