@@ -3,9 +3,15 @@
 from collections import Counter
 
 from dynamo.core.ids import Key
-from tests.simulation.support.checks import Violation
+from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.swarm.conditions import register
-from tests.simulation.swarm.onset.workloads import Consistent, HttpSet, RedisString, Session
+from tests.simulation.swarm.onset.workloads import (
+    Consistent,
+    HttpSet,
+    LastWriteWins,
+    RedisString,
+    Session,
+)
 
 DEADLINE_S, CONSENSUS_DEADLINE_S = 0.3, 0.5
 GRACE_S = 1.0
@@ -124,6 +130,9 @@ class Invariants:
             return None
         if isinstance(workload, Session) and history.requests[0].began_s <= fault.began_s:
             return "session's version is unreachable"
+        if request.is_blind_delete and workload.bucket == LastWriteWins.bucket:
+            is_refused = request.status == 503 and request.outcome is Outcome.FAILED
+            return "values to delete are unreachable" if is_refused else None
         return None
 
     def check_safety(self, workload):

@@ -61,6 +61,14 @@ def test_session_read_uses_a_reply_that_arrives_while_other_primaries_are_silent
 
 
 @pytest.mark.thorough
+def test_default_bucket_refuses_a_delete_without_a_context_or_a_primary():
+    plan = OnsetPlan(fault="partition", victims=("n1", "n2"), skew_ms=500)
+    result = run_plan(1799524704000, plan)
+    assert not result.violations, str(result)
+    assert result.seen["exempt: values to delete are unreachable"]
+
+
+@pytest.mark.thorough
 @pytest.mark.parametrize("delay_s", [0.2, 0.5])
 def test_session_read_waits_for_slow_primaries(delay_s):
     result = run_plan(920104, OnsetPlan(fault="delay_nodes", victims=("n2", "n4"), delay_s=delay_s))

@@ -5,6 +5,7 @@ Some events last until the cluster has adapted to them, and then check these inv
 majority  A transaction succeeds through any node that reaches a majority for each of its keys.
 unlocked  While one node is down, and after every fault, each key can be read and written.
 space     While all disks are full, each key can be read, and DEL deletes several keys.
+          A key with a TTL still needs a synchronised clock.
 collected A key that was only ever locked disappears from all disks.
 """
 
@@ -118,7 +119,8 @@ class TransactionEvents(ClusterEvents):
         commands = [*map(group.read_command, group.names), *group.deletions()]
         calls = [await group.command(self._any_node(), *command) for command in commands]
         for call in calls:
-            if not call.is_acknowledged:
+            lacks_clock = "clock" in trial.plan.events and "synchronised clock" in call.error
+            if not call.is_acknowledged and not lacks_clock:
                 group.report("space", str(call))
         self._end_shortage(shortage)
 
