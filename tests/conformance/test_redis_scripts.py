@@ -127,7 +127,10 @@ async def test_script_replies_match_redis(port):
     differences = []
     async with front_end() as at:
         for number, sent in enumerate(groups):
-            group = [{"protocol": 2 + number % 2, "send": words} for words in sent]
+            group = [
+                {"protocol": 2 + number % 2, "send": words, "compare": COMPARE.get(words[0], "")}
+                for words in sent
+            ]
             theirs = await asyncio.to_thread(list, play(("127.0.0.1", port), group))
             ours = await asyncio.to_thread(list, play(("127.0.0.1", at.server.port), group))
             differences += [
