@@ -112,6 +112,7 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         {
             **WITH_FORMS,
             "200": json_response("The number of keys.", "KeyTotal"),
+            "400": response_ref("BadRead"),
             "404": response_ref("NoPath"),
         },
         ("allow_partial",),
@@ -234,6 +235,7 @@ def _query_route(path: str, name: str, description: str) -> HttpRoute:
                 forms,
                 ("Vary",),
             ),
+            "400": response_ref("BadRead"),
             "404": response_ref("NoPath"),
         },
         (
@@ -283,5 +285,6 @@ def _list_responses(schema: str) -> Answers:
             "The listing. A streamed response is a sequence of these objects.",
             schema,
         ),
+        "400": response_ref("BadRead"),
         "404": response_ref("NoPath"),
     }

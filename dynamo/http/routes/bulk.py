@@ -54,6 +54,7 @@ def routes() -> Iterator[HttpRoute]:
             {
                 **ALWAYS,
                 "200": json_response("One page, including keys whose read failed.", "RangeResults"),
+                "400": response_ref("BadRead"),
                 "404": response_ref("UnknownType"),
             },
             (

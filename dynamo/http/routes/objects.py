@@ -89,6 +89,7 @@ _LEASED: Final[Answers] = {
         None,
         (VCLOCK, PRIMARIES, *OF_OBJECT),
     ),
+    "404": response_ref("UnknownType"),
     "412": response_ref("ConditionFailed"),
 }
 
