@@ -98,10 +98,12 @@ async def test_rejected_write_is_freed_without_garbage_collection():
         await node.bucket_properties.change(Bucket(b"default", b"b"), {"allow_mult": True})
         await client.put(K, b"first")
         gc.collect()
+        # Earlier tests in this process may still hold requests.
+        earlier = {id(one): one for one in gc.get_objects() if type(one) is KeyRequest}
         gc.disable()
         try:
             assert (await client.put(K, b"second")).status == 400
             await client.get("/ping")
-            assert not [one for one in gc.get_objects() if type(one) is KeyRequest]
+            assert {id(one) for one in gc.get_objects() if type(one) is KeyRequest} <= {*earlier}
         finally:
             gc.enable()
