@@ -130,6 +130,7 @@ class Invariants:
             return None
         if isinstance(workload, Session) and history.requests[0].began_s <= fault.began_s:
             return "session's version is unreachable"
+        # That workload's bucket has the default policy, whose deletes must read a primary.
         if request.is_blind_delete and workload.bucket == LastWriteWins.bucket:
             is_refused = request.status == 503 and request.outcome is Outcome.FAILED
             return "values to delete are unreachable" if is_refused else None

@@ -89,6 +89,10 @@ async def test_large_key_cache_is_bounded(node):
     assert [key for key in keys if sizes.expected_bytes(key, key.key)] == keys[-KEYS_MAX:]
 
 
+def live_requests_by_id():
+    return {id(request): request for request in gc.get_objects() if type(request) is KeyRequest}
+
+
 async def test_rejected_write_is_freed_without_garbage_collection():
     async with (
         running(siblings_max=1) as node,
@@ -99,11 +103,11 @@ async def test_rejected_write_is_freed_without_garbage_collection():
         await client.put(K, b"first")
         gc.collect()
         # Earlier tests in this process may still hold requests.
-        earlier = {id(one): one for one in gc.get_objects() if type(one) is KeyRequest}
+        earlier = live_requests_by_id()
         gc.disable()
         try:
             assert (await client.put(K, b"second")).status == 400
             await client.get("/ping")
-            assert {id(one) for one in gc.get_objects() if type(one) is KeyRequest} <= {*earlier}
+            assert live_requests_by_id().keys() <= earlier.keys()
         finally:
             gc.enable()
