@@ -90,7 +90,8 @@ async def test_large_key_cache_is_bounded(node):
 
 
 def live_requests_by_id():
-    return {id(request): request for request in gc.get_objects() if type(request) is KeyRequest}
+    requests = (found for found in gc.get_objects() if issubclass(type(found), KeyRequest))
+    return {id(request): request for request in requests}
 
 
 async def test_rejected_write_is_freed_without_garbage_collection():
