@@ -151,7 +151,7 @@ async def convert_old_data(
         )
     # The startup checks see only the format, which an interrupted upgrade may have raised.
     if not (config.allow_conversion or check.has_met_upgraded_member):
-        raise StartupError(refusal_to_convert(cluster, config))
+        raise StartupError(refusal_to_convert(cluster, config, old.level))
     log.info(
         "converting the data of an older release",
         extra={"format": directory.format, "cluster_level": old.level, "to_level": LEVEL_MIN},

@@ -186,10 +186,13 @@ def _check_data_directory(
             LineageFile(path).read()
             read_backup(path)
         if version is not None and version < FORMAT_VERSION:
+            # The format is ahead of the level only if an operator has already accepted its changes.
+            level = level_of_format(version)
             if not config.allow_conversion:
-                found.problems.append(StartupError(advice.refusal_to_convert(cluster, config)))
+                refusal = advice.refusal_to_convert(cluster, config, level)
+                found.problems.append(StartupError(refusal))
             if is_running:
-                raise StartupError(describe_old_node("the running node", level_of_format(version)))
+                raise StartupError(describe_old_node("the running node", level))
     with found.collecting():
         require_privacy_possible(path)
 

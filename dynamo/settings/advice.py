@@ -12,6 +12,14 @@ from dynamo.settings.schema import ClusterConfig, NodeConfig, is_loopback
 
 _QUORUMS: Final = ("r", "w", "rw", "pr", "pw", "dw", "node_confirms")
 
+_CHANGES_OF_LEVEL_14: Final = (
+    "Redis commands on several keys of an ordered database, such as MULTI, MSET and DEL, will be"
+    " transactions, which need more CPU time and free disk space. If a database does not need"
+    " atomicity, set its property independent_keys.",
+    "The bucket `transactions` of the type `redis` will be reserved, so any objects in it can no"
+    " longer be read or dumped. Move them to another bucket first, with release 0.14.0 or earlier.",
+)
+
 
 def warnings_about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
     """A warning for each questionable setting, with cause and remedy."""
@@ -63,11 +71,23 @@ def describe_how_to_allow(setting: str) -> str:
     )
 
 
-def refusal_to_convert(cluster: ClusterConfig, config: NodeConfig) -> str:
-    """Why data below `LEVEL_MIN` needs `allow_conversion`: the changes that it would undergo.
+def refusal_to_convert(cluster: ClusterConfig, config: NodeConfig, level: int) -> str:
+    """Why data at a `level` below `LEVEL_MIN` needs `allow_conversion`: what would change.
 
-    A change is omitted only if the settings rule it out, because the store may be in use.
+    A change is omitted only if the level or the settings rule it out, because the store may be in
+    use.
     """
+    changes = _changes_of_level_13(cluster) if level < 13 else []
+    changes += _CHANGES_OF_LEVEL_14
+    listed = "".join(f"  - {change}\n" for change in changes)
+    return (
+        f"{config.data_dir} holds data below feature level {LEVEL_MIN}, and was left unchanged."
+        f" Converting it cannot be undone, and has these effects:\n{listed}"
+        f"  To accept them, take a backup, and {describe_how_to_allow('allow_conversion')}"
+    )
+
+
+def _changes_of_level_13(cluster: ClusterConfig) -> list[str]:
     changes = []
     if "allow_mult" not in cluster.bucket_defaults:
         changes.append(
@@ -87,12 +107,7 @@ def refusal_to_convert(cluster: ClusterConfig, config: NodeConfig) -> str:
         "If a bucket is replicated between regions, its conditional writes will be rejected until"
         " you repeat `dynamo region share` with --claims."
     )
-    listed = "".join(f"  - {change}\n" for change in changes)
-    return (
-        f"{config.data_dir} holds data below feature level {LEVEL_MIN}, and was left unchanged."
-        f" Converting it cannot be undone, and has these effects:\n{listed}"
-        f"  To accept them, take a backup, and {describe_how_to_allow('allow_conversion')}"
-    )
+    return changes
 
 
 def _warnings_about_quorums(cluster: ClusterConfig) -> Iterator[str]:

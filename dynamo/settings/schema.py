@@ -344,9 +344,9 @@ class NodeConfig:
             process crash but not a machine crash or power failure.
         allow_network_file_system: Lets the node start with its data on a network file system such
             as NFS, which can corrupt the store.
-        allow_conversion: Lets the node convert data below feature level 13, which changes the
-            default conflict policy and quorums, and cannot be undone. Without it, a node with such
-            data lists the changes and does not start.
+        allow_conversion: Lets the node convert data below feature level 14, which changes some
+            behaviour and cannot be undone. Without it, a node with such data lists the changes and
+            does not start.
         map_bytes_max: Maximum size of the store, in bytes. By default, only the size of the disk
             limits it.
         queued_bytes_max: Maximum total size of the writes queued for the disk, in bytes. Further

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.core.cluster.levels import STOP_ALL_NODES
+from dynamo import Client
+from dynamo.core.cluster.levels import LEVEL_MIN, STOP_ALL_NODES
 from dynamo.storage.disk.directory import FORMAT_VERSION
 from tests.cluster.archives.sample import DORMANT_BUCKETS
 from tests.cluster.archives.single_node import CLUSTER_SETTINGS, SingleNode
@@ -83,11 +84,16 @@ async def check_start_is_refused(node, data):
     assert snapshot() == before
 
 
+async def feature_level(node):
+    async with Client([node.url]) as client:
+        return (await client.check_upgrade())["level"]
+
+
 async def conflict_policy(connection):
     return await connection.read("properties", "/buckets/unused", ["conflict_policy"])
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "0.13.0"])
+@pytest.mark.parametrize("version", ["0.1.0", "0.14.0"])
 async def test_older_data_is_left_unchanged_without_consent(version, tmp_path):
     Archive(version, tmp_path)
     await check_start_is_refused(SingleNode(tmp_path, free_base_port(3)), tmp_path / "n1")
@@ -122,7 +128,7 @@ async def test_old_conflict_policy_can_be_kept_in_the_settings(tmp_path):
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("remedy", ["raise the level", "stop and convert"])
 async def test_previous_release_below_its_level_is_refused_but_opens(old, remedy, tmp_path):
-    archive = Archive("0.13.0", tmp_path)
+    archive = Archive("0.14.0", tmp_path)
     base_port = free_base_port(6)
     node = SingleNode(tmp_path, base_port)
     joining = tmp_path / "n2.toml"
@@ -131,13 +137,13 @@ async def test_previous_release_below_its_level_is_refused_but_opens(old, remedy
         f"http_port = {base_port + 3}\nrpc_port = {base_port + 4}\n{CLUSTER_SETTINGS}"
     )
     async with node.running((old[0], "-I", *archive.program[1:])) as connection:
-        assert await conflict_policy(connection) == {"conflict_policy": "latest"}
         for arguments in (node.settings, "--check"), (joining,):
             async with dynamo("serve", "--config", *arguments) as serve:
                 assert await serve.ends() == 1
                 assert re.search(
-                    f"runs at feature level 12.*{STOP_ALL_NODES}", await serve.errors()
+                    f"runs at feature level {LEVEL_MIN - 1}.*{STOP_ALL_NODES}", await serve.errors()
                 )
+        assert await feature_level(node) == LEVEL_MIN - 1
         if remedy == "raise the level":
             assert (await upgrade(node))[0] == 0
     if remedy == "stop and convert":
@@ -145,7 +151,7 @@ async def test_previous_release_below_its_level_is_refused_but_opens(old, remedy
         node = SingleNode(tmp_path, base_port, allow_conversion=True)
     async with node.running(archive.program) as connection:
         await archive.check_reads(connection)
-        assert await conflict_policy(connection) == {"conflict_policy": "causal"}
+        assert await feature_level(node) == LEVEL_MIN
 
 
 @pytest.mark.parametrize("version", VERSIONS_WITH_DUMPS)

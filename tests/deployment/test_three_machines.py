@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.deployment.guide import FRONTS, booted, run_section
 from tests.deployment.hosts import until
 from tests.support.printed_steps import follow_steps
@@ -36,7 +37,7 @@ def test_documented_operating_procedures_work(machines):
     query = "promtool query instant http://localhost:9090 dynamo_verdict"
 
     printed = do("operate/deployment.md", "Three machines")
-    assert "cluster shop, 6 nodes on 3 machines, 6 answer, level 13" in printed, printed
+    assert f"cluster shop, 6 nodes on 3 machines, 6 answer, level {LEVEL_MAX}" in printed, printed
     assert "dump verified: 1 key" in front("dynamo restore --check /var/backups/dynamo/*")
     until(lambda: front(query).count("=> 0 ") == 6)
     master = (

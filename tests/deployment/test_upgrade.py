@@ -2,6 +2,7 @@
 
 import pytest
 
+from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.deployment.guide import FRONTS, booted_for_upgrade, run_section, upgrade
 from tests.support.releases import PREVIOUS_RELEASE
 
@@ -37,6 +38,6 @@ def test_prepared_deployment_is_checked_and_upgraded(debian, tmp_path):
 
         upgrade(machines, ADDRESSES)
 
-        assert "6 answer, level 14" in front.do("dynamo status --wait-s 120")
+        assert f"6 answer, level {LEVEL_MAX}" in front.do("dynamo status --wait-s 120")
         assert front.do("dynamo get carts alice").strip() == "milk"
         check_problems_are_found_while_node_runs(machines[ADDRESSES[1]])

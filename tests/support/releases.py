@@ -23,7 +23,7 @@ class Release(NamedTuple):
     level_max: int
 
 
-PREVIOUS_RELEASE = Release("456e96d", "0.14.0", level_max=13)
+PREVIOUS_RELEASE = Release("10c543e", "0.15.0", level_max=14)
 """The release from which rolling upgrades start."""
 
 

@@ -5,7 +5,6 @@ from dynamo.api.contexts import key_hash_for
 from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.levels import LEASES_LEVEL
 from dynamo.core.encoding.codec import decode_siblings, encode_value, encoded_context_of
 from dynamo.core.ids import Key
 from dynamo.core.objects.leases import make_lease
@@ -25,15 +24,11 @@ class ObjectLeases(ObjectWrites):
 
         Raises:
             ConditionFailed: the key has a value.
-            BadRequest: the bucket or the cluster's feature level does not support leases.
+            BadRequest: the bucket does not support leases.
         """
         properties = self._properties(key.bucket_type, key.bucket)
         if properties.datatype or key.bucket_type == REDIS_TYPE:
             raise BadRequest("data types and Redis databases have no leases: use a plain bucket")
-        if self.level < LEASES_LEVEL:
-            raise BadRequest(
-                f"leases require feature level {LEASES_LEVEL}: run `dynamo cluster upgrade`"
-            )
         options = options_for_condition(options, properties)
         read = properties.read_quorum(options)
         lease = encode_value(make_lease(self._cluster_ms()))

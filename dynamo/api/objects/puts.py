@@ -16,7 +16,6 @@ from dynamo.api.objects.results import PutResult
 from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.levels import KEPT_ATTRIBUTES_LEVEL
 from dynamo.core.datatypes.operations import ReplaceObject
 from dynamo.core.encoding.codec import decode_siblings, is_context_of_miss, with_provenance
 from dynamo.core.ids import Bucket, Key
@@ -123,7 +122,7 @@ class ObjectPuts(ObjectWrites):
     ) -> Work[PutResult]:
         """Put a value that keeps attributes, preferably from its coordinator's copy of the key."""
         is_conditional = write.condition is not None or properties.consistent
-        needs_read = self.level < KEPT_ATTRIBUTES_LEVEL or not (is_conditional or write.context)
+        needs_read = not (is_conditional or write.context)
         need = read_needed(write, properties, keeps_attributes=needs_read)
         if is_conditional and need is None:
             return self._put(write, properties, need, scope)
@@ -186,7 +185,7 @@ class ObjectPuts(ObjectWrites):
             found=plan.found,
             alias=None if plan.attempt is None else plan.attempt.alias,
         )
-        if provenance is not None and self.level >= KEPT_ATTRIBUTES_LEVEL:
+        if provenance is not None:
             request.change.value = with_provenance(request.change.value, provenance)
         request.change.keep = keep
         if plan.attempt is not None:

@@ -56,11 +56,6 @@ class ObjectReads:
         self._gate = MemoryGate(memory, self.sizes)
         node.coordinator.batcher.memory_gate = self._gate.run
 
-    @property
-    def level(self) -> int:
-        """The cluster's feature level, as this node knows it."""
-        return self._node.view.level
-
     def expected_size_bytes(self, key: Key) -> int:
         """The probable size of a key's values; 0 unless they are known to be large."""
         try:

@@ -16,32 +16,24 @@ from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
 
-LEVEL_MIN: Final = 13
+LEVEL_MIN: Final = 14
 """The feature level of the previous release, which is the lowest that a node runs at."""
 
-LEVEL_MAX: Final = 14
+LEVEL_MAX: Final = 15
 """The highest cluster feature level that this release supports."""
 
-PREVIOUS_VERSION: Final = "0.14.0"
+PREVIOUS_VERSION: Final = "0.15.0"
 """The release from which rolling upgrades start."""
 
 STOP_ALL_NODES: Final = "stop all nodes, then start the new release on each of them"
 """The way forward for a cluster below `LEVEL_MIN`."""
 
-ORDERED_CONDITIONS_LEVEL: Final = 14
-"""From this level, conditional writes are ordered with each other and with overwrites."""
-
-KEPT_ATTRIBUTES_LEVEL: Final = 14
-"""From this level, a write's coordinator keeps attributes, and a kept expiry follows touches."""
-
-LEASES_LEVEL: Final = 14
-"""From this level, every node knows that a delete must replace a lease."""
-
 TRANSACTIONS_LEVEL: Final = 14
 """From this level, commands on several keys of an ordered database are atomic."""
 
-RESTORE_START_LEVEL: Final = 14
-"""From this level, a key's coordinator keeps the changes that follow the start of a restore."""
+LOCKED_WRITES_LEVEL: Final = 15
+"""From this level, each lock of a transaction holds its own writes, and commit records have a
+namespace of their own."""
 
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
@@ -106,7 +98,7 @@ def describe_old_node(node: str, level: int) -> str:
 
 
 def describe_node_problems(reasons: Mapping[_Name, str]) -> str:
-    """Format a list of nodes and their problems, such as "n2 is down, n3 runs version 0.14.0"."""
+    """Format a list of nodes and their problems, such as "n2 is down, n3 runs version 0.15.0"."""
     named = [f"{node} {reason}" for node, reason in reasons.items()]
     more = f", and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
     return ", ".join(named[:_NAMED_MAX]) + more

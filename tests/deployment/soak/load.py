@@ -249,7 +249,7 @@ class Load:
         ]
 
     def add_contests(self, front):
-        """They take part from the next call of `running`, and require feature level 14."""
+        """They take part from the next call of `running`."""
         front.do("""dynamo bucket-type create bank '{"consistent": true}'""")
         front.do("dynamo bucket-type activate bank")
         for protocol in (HttpTransactions, RedisTransactions):

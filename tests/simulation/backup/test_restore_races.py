@@ -290,16 +290,13 @@ def test_restored_keys_accept_newer_dumps_and_are_collected_after_a_racing_delet
     in_world(1, THREE, scenario)
 
 
-@pytest.mark.parametrize("level", [13, 14])
-def test_restore_entries_are_stored_only_if_all_nodes_obey_them(level):
+def test_restored_value_is_stored_with_a_restore_entry():
     async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = level
         trial = Trial(world, "newer dump")
         key, *_ = trial.keys
         trial.keys = [key]
         assert (await trial.send(await trial.begin(), day=2)).verdicts == ["updated"]
         state = states_in(await take_dump(world))[key]
-        assert any(map(is_restore_entry, state.entries)) == (level == 14)
+        assert any(map(is_restore_entry, state.entries))
 
     in_world(1, THREE, scenario)

@@ -20,7 +20,6 @@ from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.features.dumps.api.dumps import DumpService
-from dynamo.features.dumps.node import dump_restorer
 from dynamo.features.dumps.node.dump_restorer import DumpRestorer
 from dynamo.features.dumps.rules.contents import DumpOrigin, KeySelection, RestoreKeysRequest
 from dynamo.node.requests.scope import RequestScope
@@ -415,14 +414,12 @@ def test_slow_and_resumed_restore_keeps_later_deletes(is_own, options):
     run(scenario)
 
 
-@pytest.mark.parametrize("level", [13, 14])
-def test_restore_keeps_a_delete_between_the_read_and_the_update(level):
+def test_restore_keeps_a_delete_between_the_read_and_the_update():
     async def scenario(world):
         await write(world, "n1", CONSISTENT, b"good")
         await redis(world, "n1", "SET k good")
         dump = await take_dump(world)
-        if level == 14:  # only the coordinator can tell that this key was deleted again
-            await redis(world, "n1", "DEL k")
+        await redis(world, "n1", "DEL k")  # only the coordinator can tell that it is deleted again
         await asyncio.sleep(0.1)
         request = await begin(world, dump, undelete=True, replace=True)
         has_read, is_deleted = asyncio.Event(), asyncio.Event()
@@ -441,10 +438,7 @@ def test_restore_keeps_a_delete_between_the_read_and_the_update(level):
             await redis(world, "n2", "SET k later", "DEL k")
             is_deleted.set()
 
-        with (
-            replaced(DumpRestorer, "_store", paused),
-            replaced(dump_restorer, "_operation", lambda right: lambda *a: right(*a[:-1], level)),
-        ):
+        with replaced(DumpRestorer, "_store", paused):
             await asyncio.gather(send(world, dump, request), delete())
         assert not bodies(await read(world, "n3", CONSISTENT))
         assert await redis(world, "n3", "GET k") == [None]

@@ -7,7 +7,6 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.cluster.levels import KEPT_ATTRIBUTES_LEVEL, LEVEL_MAX
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Key
 from dynamo.core.objects.kept_attributes import parse_keep
@@ -70,11 +69,9 @@ class Story:
         return value
 
 
-def story(key=KEY, level=LEVEL_MAX):
+def story(key=KEY):
     def run(steps):
         async def scenario(world):
-            for machine in world.machines.values():
-                machine.level_max = level
             await world.start_all()
             await asyncio.sleep(2)  # until the nodes agree on the time
             await steps(Story(world, key))
@@ -84,10 +81,9 @@ def story(key=KEY, level=LEVEL_MAX):
     return run
 
 
-@pytest.mark.parametrize("level", [KEPT_ATTRIBUTES_LEVEL - 1, LEVEL_MAX])
 @pytest.mark.parametrize("bucket_type", ["default", *TYPES])
-def test_put_keeps_what_it_neither_gives_nor_excludes(bucket_type, level):
-    @story(KEY._replace(bucket_type=bucket_type.encode()), level)
+def test_put_keeps_what_it_neither_gives_nor_excludes(bucket_type):
+    @story(KEY._replace(bucket_type=bucket_type.encode()))
     async def _(cluster):
         await cluster.put(FIRST, ttl_s=100)
         first = await cluster.only_value()
@@ -207,10 +203,9 @@ def test_unusable_keep_item_is_refused(items):
         parse_keep(items)
 
 
-@pytest.mark.parametrize("level", [KEPT_ATTRIBUTES_LEVEL - 1, LEVEL_MAX])
 @pytest.mark.parametrize("change", ["put", "touch", "recreation"])
-def test_put_never_takes_attributes_from_an_older_version_than_it_has_read(change, level):
-    @story(level=level)
+def test_put_never_takes_attributes_from_an_older_version_than_it_has_read(change):
+    @story()
     async def _(cluster):
         await cluster.put(Value(body=b"old"), ttl_s=100, w=3)
         if change == "recreation":

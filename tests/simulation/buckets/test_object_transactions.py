@@ -12,7 +12,6 @@ from chaos.simulation.application import application
 from chaos.simulation.front_ends import HTTP_PORT, serve_clients
 from chaos.simulation.world import until
 from dynamo.core.bulk.bulk import BYTES_MAX
-from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
 from dynamo.core.datatypes.locks import has_any_lock
 from dynamo.core.ids import Key
 from dynamo.node.extensions.transactions.attempt import TransactionAttempt
@@ -69,11 +68,9 @@ class Endpoint:
 N1, N2, N3 = map(Endpoint, ("n1", "n2", "n3"))
 
 
-def story(options=OPTIONS, level_max=None):
+def story(options=OPTIONS):
     def run(steps):
         async def scenario(world):
-            for machine in world.machines.values():
-                machine.level_max = level_max or machine.level_max
             serve_clients(world)
             await world.start_all()
             await asyncio.sleep(1)
@@ -200,14 +197,6 @@ def test_invalid_requests_name_their_cause():
         assert (await N1.transact({**put("a", "1"), "type": "unknown"})).status == 404
         assert statuses_of(await N1.transact()) == []
         assert await N1.listed() == ["c"]
-
-
-def test_transaction_below_its_feature_level_names_the_remedy():
-    @story(level_max=TRANSACTIONS_LEVEL - 1)
-    async def _(_world):
-        response = await N1.transact(put("a", "1"), put("b", "1"))
-        assert response.headers["x-dynamo-error"] == "level-too-low"
-        assert "dynamo cluster upgrade" in response.text
 
 
 @pytest.mark.parametrize("wait_s", [0, 15])

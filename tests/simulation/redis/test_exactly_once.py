@@ -8,12 +8,9 @@ from itertools import count
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
 from dynamo.errors import DynamoError
-from dynamo.features.redis.api import operations
-from dynamo.features.redis.api.renames import RenameCommand
 from dynamo.features.redis.api.services import RedisServices
 from tests.simulation.support.redis_clients import Error, RedisConnection, send
 from tests.simulation.support.redis_scenarios import KEY, THREE, run_command, story
@@ -100,37 +97,6 @@ def test_continuous_set_commands_do_not_starve_rename():
             for node in nodes:
                 await asyncio.sleep(0.05)
                 assert await send(world, node, "RENAME k new") == ["OK"]
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "reply", "old", "new"),
-    [
-        ([], ["RPUSH k c"], "OK", "", "abc"),
-        ([], ["RPUSH k c", "LPOP new"], "ERR outcome unknown", "abc", "b"),
-        (["FLUSHDB", "RPUSH k c"], [], "OK", "", "c"),
-        ([], ["FLUSHDB", "RPUSH k c"], "OK", "c", ""),
-    ],
-)
-def test_stalled_rename_does_not_delete_other_writes(monkeypatch, before, after, reply, old, new):
-    """Below the feature level of transactions, a RENAME copies and then deletes."""
-    monkeypatch.setattr(operations, "TRANSACTIONS_LEVEL", LEVEL_MAX + 1)
-    apply = RenameCommand._apply
-    after_read, after_copy = list(before), list(after)
-
-    @story()
-    async def _(world, first, second, _third):
-        async def stall(command, key, *steps):
-            outcomes = await apply(command, key, *steps)
-            lines = after_read if key == KEY else after_copy
-            while lines:
-                await run_command(world, first, lines.pop(0))
-            return outcomes
-
-        monkeypatch.setattr(RenameCommand, "_apply", stall)
-        await run_command(world, first, "RPUSH k a b")
-        [actual] = await send(world, second, "RENAME k new")
-        assert actual.startswith(reply)
-        assert await send(world, first, "LRANGE k 0 -1", "LRANGE new 0 -1") == [[*old], [*new]]
 
 
 @pytest.mark.parametrize("padding", ["", "." * 5000], ids=["small", "chunked"])

@@ -11,10 +11,9 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.features.redis.api import operations
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.api.read_order import ReadRounds
+from dynamo.features.redis.server.session import BATCH_MAX
 from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
 from dynamo.node.requests.reads.finality import Finality
 from tests.planted import ordering_bugs
@@ -159,36 +158,23 @@ def test_keys_that_always_change_cannot_starve_a_pipeline(monkeypatch):
     assert len(reads) <= 4 * 40
 
 
-@pytest.fixture
-def without_transactions(monkeypatch):
-    """Commands on several keys read in rounds, as they do below feature level 14."""
-    monkeypatch.setattr(operations, "TRANSACTIONS_LEVEL", LEVEL_MAX + 1)
-
-
-@pytest.mark.usefixtures("without_transactions")
 def test_timeout_of_repeated_reads_names_the_remedy(monkeypatch):
     monkeypatch.setattr(ReadRounds, "record_result", lambda *_arguments: None)
 
-    @story(replace(THREE, weather=LatencyProfile(base_s=(0.025, 0.025), spike_share=0)))
+    @story(replace(THREE, weather=LatencyProfile(base_s=(0.08, 0.08), spike_share=0)))
     async def _(world, first, *_others):
-        [reply] = await redis(world, first, ("MGET", *map(str, range(200))))
+        *_, reply = await redis(world, first, *[f"GET {number}" for number in range(BATCH_MAX)])
         assert reply.startswith("TRYAGAIN")
         assert "independent_keys" in reply
 
 
-@pytest.mark.parametrize(
-    "commands",
-    [["MGET a b a"], ["EXISTS a b a"], ["MULTI", "GET a", "GET b", "GET a", "EXEC"]],
-    ids=lambda commands: commands[0],
-)
-@pytest.mark.usefixtures("without_transactions")
-def test_key_that_a_command_names_twice_is_read_again_after_a_recent_write(commands, read_keys):
+def test_key_that_a_pipeline_names_twice_is_read_again_after_a_recent_write(read_keys):
     @story()
     async def _(world, first, *_others):
         await redis(world, first, "SET a 1")
         await asyncio.sleep(1)
         await redis(world, first, "SET b 2")
-        assert (await redis(world, first, *commands))[-1] in (["1", "2", "1"], 3)
+        assert await redis(world, first, "GET a", "GET b", "GET a") == ["1", "2", "1"]
 
     assert Counter(read_keys) == {"a": 2, "b": 1}
 

@@ -8,7 +8,6 @@ import pytest
 
 from chaos.simulation.world import until
 from dynamo.core.buckets.property_settings import SLOTS_PREFIX
-from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
 from dynamo.core.datatypes.locks import has_any_lock, slot_in, without_locks
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key
@@ -20,7 +19,6 @@ from dynamo.storage.tables import Table
 from tests.simulation.support.copies import holders, primaries, stored_key
 from tests.simulation.support.redis_clients import Error, redis, send
 from tests.simulation.support.redis_scenarios import THREE, cut_off, story
-from tests.simulation.support.scenario import in_world
 from tests.simulation.support.stalled_commits import stall_next_commit
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -244,19 +242,3 @@ def test_reader_locks_all_its_keys_after_a_conflict(monkeypatch):
     async def _(world, first, _second, _third):
         assert await send(world, first, "MGET a b c") == [[None] * 3]
         assert locked == [b"a", b"b", b"c"]
-
-
-def test_transactions_begin_with_their_feature_level():
-    async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = TRANSACTIONS_LEVEL - 1
-        await world.start_all()
-        commands = "MSET a 10 c 1", "RENAME c b", "MGET a b", "DEL c d"
-        assert await redis(world, "n1", *commands) == ["OK", "OK", ["10", "1"], 0]
-        for refused in (TRANSFER, ["MSETNX c 1 d 1"], ["WATCH a b"]):
-            refusal = (await send(world, "n1", *refused))[-1]
-            assert isinstance(refusal, Error)
-            assert "dynamo cluster upgrade" in refusal
-        assert not commit_records(world)
-
-    in_world(1, THREE, scenario)

@@ -5,7 +5,6 @@ import random
 from collections import Counter
 
 import pytest
-from msgspec.structs import replace
 
 from chaos.simulation.links import Cut
 from dynamo.core.datatypes.join import decoded_siblings_of
@@ -16,7 +15,6 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import encode_key
 from dynamo.core.regions import facts
 from dynamo.errors import NotReady
-from dynamo.features.regions.node.answers import RegionRequestHandler
 from dynamo.features.regions.node.local_region import LocalRegion
 from tests.simulation.regions.globe import on_globe, redis
 from tests.simulation.support.redis_clients import redis as run_commands
@@ -216,18 +214,7 @@ def test_increments_survive_removal_that_also_combines_incarnations(monkeypatch)
     on_globe(story)
 
 
-@pytest.mark.parametrize("is_reported", [True, False], ids=["current", "0.14.0"])
-def test_old_reset_is_dropped_only_after_other_region_confirms_it(
-    monkeypatch, short_day, is_reported
-):
-    if not is_reported:
-        pong = RegionRequestHandler._pong
-        monkeypatch.setattr(
-            RegionRequestHandler,
-            "_pong",
-            lambda *arguments: replace(pong(*arguments), received_ms=[], stragglers_ms=0),
-        )
-
+def test_old_reset_is_dropped_after_other_region_confirms_it(short_day):
     async def story(globe):
         await share(globe, "eu", "us")
         await say(globe, "us1", "INCR k")
@@ -235,7 +222,7 @@ def test_old_reset_is_dropped_only_after_other_region_confirms_it(
         await say(globe, "eu1", "SET k 0")
         await asyncio.sleep(DAY_S + CONFIRMED_S)
         await say(globe, "eu1", "INCR k")
-        assert len(stored_resets(globe, "eu1")) == (0 if is_reported else 1)
+        assert not stored_resets(globe, "eu1")
 
     on_globe(story)
 

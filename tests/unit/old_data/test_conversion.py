@@ -97,7 +97,7 @@ def effects(facts, bucket):
 
 
 @pytest.mark.parametrize(
-    ("level", "version"), [(1, 2), (1, 6), (11, 16), (12, 17), (12, 18), (1, 18)]
+    ("level", "version"), [(1, 2), (1, 6), (12, 17), (12, 18), (13, 18), (13, 19), (1, 19)]
 )
 async def test_old_data_gets_the_lowest_level_and_its_format(tmp_path, level, version):
     await make_old(tmp_path, level=level, version=version)
@@ -109,18 +109,24 @@ async def test_old_data_gets_the_lowest_level_and_its_format(tmp_path, level, ve
     assert content_of(tmp_path) == converted
 
 
-@pytest.mark.parametrize("version", [17, FORMAT_VERSION])
-async def test_data_is_left_unchanged_without_consent(tmp_path, version):
-    await make_old(tmp_path, level=12, version=version)
+@pytest.mark.parametrize(
+    ("level", "version"), [(12, 17), (12, FORMAT_VERSION), (13, 18), (13, FORMAT_VERSION)]
+)
+async def test_data_is_left_unchanged_without_consent(tmp_path, level, version):
+    await make_old(tmp_path, level=level, version=version)
     before = content_of(tmp_path)
-    with pytest.raises(StartupError, match="allow_conversion"):
+    with pytest.raises(StartupError, match="allow_conversion") as refusal:
         await start(tmp_path, config=WITHOUT_CONSENT)
     assert content_of(tmp_path) == before
+    for change in "independent_keys", "`transactions`":
+        assert change in str(refusal.value)
+    for change in "allow_mult", "quorum_unit", "--claims":
+        assert (change in str(refusal.value)) == (level < 13)
 
 
 async def test_node_that_missed_the_end_of_an_upgrade_needs_no_consent(tmp_path):
     async with running_member(can=LEVEL_MIN, at=LEVEL_MIN, level=LEVEL_MIN) as (address, _):
-        await make_old(tmp_path, level=12, version=FORMAT_VERSION, facts=[member_fact(N2, address)])
+        await make_old(tmp_path, level=13, version=FORMAT_VERSION, facts=[member_fact(N2, address)])
         await start(tmp_path, config=WITHOUT_CONSENT)
     assert level_fact(LEVEL_MIN) in await stored_facts(tmp_path)
 
@@ -138,17 +144,17 @@ async def test_data_without_recorded_policies_requests_a_sweep(tmp_path, level, 
 @pytest.mark.parametrize(
     "member",
     [
-        {"can": 12, "at": 12, "level": 12},
-        {"can": 13, "at": 12, "level": 12},
-        {"can": 13, "at": 13, "level": 12},
+        {"can": 13, "at": 13, "level": 13},
+        {"can": 14, "at": 13, "level": 13},
+        {"can": 14, "at": 14, "level": 13},
     ],
     ids=["older release", "previous release at a low level", "interrupted upgrade"],
 )
 async def test_old_member_stops_the_start_before_anything_changes(tmp_path, member):
     async with running_member(**member) as (address, announced):
-        await make_old(tmp_path, level=12, version=17, facts=[member_fact(N2, address)])
+        await make_old(tmp_path, level=13, version=18, facts=[member_fact(N2, address)])
         before = content_of(tmp_path)
-        with pytest.raises(StartupError, match=f"n2 runs at feature level 12.*{STOP_ALL_NODES}"):
+        with pytest.raises(StartupError, match=f"n2 runs at feature level 13.*{STOP_ALL_NODES}"):
             await start(tmp_path)
         assert content_of(tmp_path) == before
         for seed in Seed(N2, address), Seed(NodeId(""), address):
@@ -233,7 +239,8 @@ async def test_dormant_setting_stops_every_start_until_it_is_removed(
 
 async def test_setting_that_an_upgraded_member_uses_is_not_dormant(tmp_path):
     cluster = replace(CLUSTER, bucket_defaults={"ttl_s": 60})
-    async with running_member(can=LEVEL_MAX, at=13, level=13, cluster=cluster) as (address, _):
+    upgraded = running_member(can=LEVEL_MAX, at=LEVEL_MIN, level=LEVEL_MIN, cluster=cluster)
+    async with upgraded as (address, _):
         await make_old(tmp_path, level=1, version=6, facts=[member_fact(N2, address)])
         await start(tmp_path, cluster)
 

@@ -5,6 +5,7 @@ import msgpack
 import msgspec
 import pytest
 
+import dynamo.installed  # noqa: F401 - declares the messages of the features
 from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.errors import ProtocolError
 from dynamo.rpc.frames import FrameDecoder, FrameEncoder, parse_reply, parse_request
@@ -21,7 +22,7 @@ from dynamo.rpc.messages.base import (
 from dynamo.rpc.messages.replicas import ReplicaPut
 
 MESSAGES = {**REQUESTS, **REPLIES}
-_LINES = Path(__file__).with_name("level-13-messages.txt").read_text().splitlines()[1:]
+_LINES = Path(__file__).with_name("level-14-messages.txt").read_text().splitlines()[1:]
 RELEASED = {int(number): rest for number, *rest in map(str.split, _LINES)}
 
 

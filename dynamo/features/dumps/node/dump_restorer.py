@@ -22,7 +22,6 @@ from typing import Any, Final, NamedTuple
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.levels import RESTORE_START_LEVEL
 from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
@@ -202,7 +201,7 @@ class DumpRestorer:
                 if request.dry_run:
                     verdicts[key] = _predict_update(group, dumped, copies, verdict, now_ms)
                 else:
-                    updates.append((key, _operation(group, dumped, verdict, self._view.level)))
+                    updates.append((key, _operation(group, dumped)))
             elif state:
                 clock = clock_of(state)
                 for node in group.reachable:
@@ -309,7 +308,7 @@ class DumpRestorer:
             roll_back=request.roll_back,
             is_consistent=properties.consistent,
             update_bytes_max=self._update_bytes_max if is_ordered else 0,
-            yields_after_ms=start_ms if self._view.level >= RESTORE_START_LEVEL else 0,
+            yields_after_ms=start_ms,
         )
 
     def _would_keep_siblings(self, bucket: Bucket, changed: Collection[Bucket]) -> bool:
@@ -379,22 +378,13 @@ async def _result_of(update: KeyRequest[Any]) -> Outcome | Verdict:
     return outcome
 
 
-def _operation(
-    group: _RestoreGroup, dumped: DumpedState, verdict: Verdict, level: int
-) -> MergeDumped | RestoreObject:
+def _operation(group: _RestoreGroup, dumped: DumpedState) -> MergeDumped | RestoreObject:
     rules = group.rules
     kind = RestoreObject if group.is_consistent else MergeDumped
     is_ordered = group.is_consistent or rules.update_bytes_max
     roll_back_ms = rules.roll_back_ms if is_ordered else None
-    before_ms = rules.before_ms
-    if before_ms is not None and level < RESTORE_START_LEVEL:
-        # The coordinator cannot recognize a later delete. If the key did not need the options when
-        # it was read, they could only undo a change that was made since.
-        before_ms = None
-        if verdict in ("identical", "newer", "updated"):
-            rules = rules._replace(undelete=False, replace=False)
     return kind(
-        dumped.encoded, rules.is_own, rules.undelete, rules.replace, roll_back_ms, before_ms
+        dumped.encoded, rules.is_own, rules.undelete, rules.replace, roll_back_ms, rules.before_ms
     )
 
 

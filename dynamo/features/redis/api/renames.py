@@ -1,8 +1,7 @@
 """RENAME: give the new key the content and expiry of the old key, and delete the old key.
 
-In an ordered database it is a transaction. Below feature level 14, it copies the key and then
-deletes only the version that it has copied. If that has changed, it starts again, and overwrites
-its first copy only if that is unchanged. Otherwise a list element could be popped from both keys.
+In an ordered database, it is a transaction. In a merging database, it copies the key and then
+deletes it.
 """
 
 import asyncio
@@ -11,57 +10,39 @@ from collections.abc import Sequence
 from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
-from dynamo.core.datatypes.operations import (
-    READ_KEY,
-    CheckVersion,
-    Delete,
-    Operation,
-    Outcome,
-    ReadKey,
-    Restore,
-)
+from dynamo.core.datatypes.operations import READ_KEY, Delete, Operation, Outcome, ReadKey, Restore
 from dynamo.core.ids import Key
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.features.redis.api.operations import OperationRunner, combined_error_of
 from dynamo.node.extensions.transactions.attempt import Operations, Outcomes
-from dynamo.node.node import Node
 
 
 class RenameCommand:
     """Runs one RENAME command, with one deadline for all its steps."""
 
     def __init__(
-        self,
-        node: Node,
-        operations: OperationRunner,
-        timeout_s: float,
-        memory: AnswerMemoryReservation,
+        self, operations: OperationRunner, timeout_s: float, memory: AnswerMemoryReservation
     ) -> None:
-        self._node = node
         self._operations = operations
         self._memory = memory
         self._clock_s = asyncio.get_running_loop().time
         self._deadline_s = self._clock_s() + timeout_s
-        # The new key's version after the copy; None until the new key is written.
-        self._copy_version: int | None = None
 
     async def run(self, old: Key, new: Key) -> None:
         """Rename a key. Raises `NotPresent` if it is missing."""
-        node = self._node
+        is_copied = False
         try:
             if old == new:
                 _require_found(*await self._apply(old, READ_KEY))
             elif self._operations.has_transactions(old[:2]):
                 await self._run_atomic(old, new)
-            elif old[:2] in node.modes.ordered:
-                await self._copy_and_delete(old, new)
             else:
                 [seen] = await self._apply(old, ReadKey(EVERY_MEMBER))
                 await self._apply(new, Restore(_content_to_copy(seen)))
-                self._copy_version = 0
+                is_copied = True
                 await self._apply(old, Delete())
         except DynamoError as error:
-            if self._copy_version is None:
+            if not is_copied:
                 raise
             raise OutcomeUnknown(
                 "the new key was written, but the old key may still exist; repeat the RENAME to"
@@ -75,23 +56,6 @@ class RenameCommand:
         operations: Operations = {old: [ReadKey(EVERY_MEMBER), Delete()], new: []}
         left_s = self._deadline_s - self._clock_s()
         await self._operations.run_atomic(operations, left_s, self._memory, decide=decide)
-
-    async def _copy_and_delete(self, old: Key, new: Key) -> None:
-        generations = self._node.view.generations
-        while True:
-            encoded = generations.encode_key(old)
-            version, seen = await self._apply(old, CheckVersion(), ReadKey(EVERY_MEMBER))
-            if not generations.is_in_current_generation(encoded):
-                continue  # the read may be from before or after a FLUSHDB
-            copy = CheckVersion(self._copy_version), Restore(_content_to_copy(seen))
-            *_, after = await self._apply(new, *copy, CheckVersion())
-            if after.refusal is not None:
-                raise OutcomeUnknown("both keys were modified concurrently by other clients")
-            self._copy_version = after.number
-            _, deleted = await self._apply(old, CheckVersion(version.number), Delete())
-            if deleted.refusal is None or not generations.is_in_current_generation(encoded):
-                return
-            self._memory.release()
 
     async def _apply(self, key: Key, *operations: Operation) -> Sequence[Outcome]:
         steps = [(key, operations)]

@@ -7,7 +7,7 @@ from chaos.simulation.front_ends import serve_clients, url
 from chaos.simulation.world import until
 from dynamo import Client
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.ids import Key
 from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.copies import primaries
@@ -48,7 +48,7 @@ class Site:
         serve_clients(world)
         if self._plan.starts_at_level_13:
             for machine in world.machines.values():
-                machine.level_max = OLD_LEVEL
+                machine.level_max = LEVEL_MIN
             await world.start_all()
             for name in world.names:
                 await install(world, name, LEVEL_MAX)

@@ -113,10 +113,10 @@ def test_format_is_kept_until_feature_level_is_raised(tmp_path):
         return directory, json.loads((tmp_path / "format.json").read_text())["format"]
 
     directory, version = stored()
-    assert (directory.level, version) == (13, 18)
-    directory.raise_level(14)
-    directory, version = stored()
     assert (directory.level, version) == (14, 19)
+    directory.raise_level(15)
+    directory, version = stored()
+    assert (directory.level, version) == (15, 20)
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"what": "data of something else"}', ""])
