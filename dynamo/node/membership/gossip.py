@@ -128,11 +128,13 @@ class Gossip(Part):
             except DynamoError as error:
                 log.debug("gossip failed", extra={"peer": node, "reason": str(error)})
 
-    async def exchange(self, node: NodeId, timeout_s: float = EXCHANGE_S_MAX) -> None:
+    async def exchange(
+        self, node: NodeId, timeout_s: float = EXCHANGE_S_MAX, lane: Lane = Lane.BACKGROUND
+    ) -> None:
         """Exchange facts with `node` until each side has all of the other's facts.
 
-        Facts that arrived before an error are kept. On a slow link, the last message may outlast
-        `timeout_s`, since a large fact would otherwise never arrive.
+        Facts that arrived before an error are kept. On a slow link, the last message in the
+        background lane may outlast `timeout_s`, since a large fact would otherwise never arrive.
 
         Raises:
             PeerError: `node` did not reply to every message in time.
@@ -142,16 +144,16 @@ class Gossip(Part):
         """
         deadline_s = asyncio.get_running_loop().time() + timeout_s
         offer = GossipOffer(self._view.facts.hash)
-        digest = await self._ask(node, offer, self._timeout_s, deadline_s)
+        digest = await self._ask(node, offer, self._timeout_s, deadline_s, lane)
         if isinstance(digest, GossipGroups):  # the peer has too many facts to list at once
-            await self._exchange_groups(node, digest, deadline_s)
+            await self._exchange_groups(node, digest, deadline_s, lane)
         elif digest.names:
             exchange = FactExchange(self._view.facts, digest.names, digest.versions)
-            await self._exchange_pieces(node, exchange, deadline_s)
+            await self._exchange_pieces(node, exchange, deadline_s, lane)
         self.synced_peers.add(node)
 
     async def _exchange_pieces(
-        self, node: NodeId, exchange: FactExchange, deadline_s: float
+        self, node: NodeId, exchange: FactExchange, deadline_s: float, lane: Lane
     ) -> None:
         """Exchange the facts that differ, a limited number (a *piece*) per message.
 
@@ -161,7 +163,7 @@ class Gossip(Part):
         while any(
             piece := exchange.next_batch(self._slow_links.message_bytes(node, PIECE_BYTES_MAX))
         ):
-            reply = await self._ask(node, GossipExchange(*piece), PIECE_S_MAX, deadline_s)
+            reply = await self._ask(node, GossipExchange(*piece), PIECE_S_MAX, deadline_s, lane)
             if not fits_one_gossip_batch(reply.facts):
                 raise _unexpected(node, reply)
             names, refused = self._learn(reply.facts, node)
@@ -171,10 +173,10 @@ class Gossip(Part):
             raise overflow
 
     async def _ask(
-        self, node: NodeId, request: Request[R], timeout_s: float, deadline_s: float
+        self, node: NodeId, request: Request[R], timeout_s: float, deadline_s: float, lane: Lane
     ) -> R:
         left_s = deadline_s - asyncio.get_running_loop().time()
-        return await self._peers.call(node, request, min(timeout_s, left_s), Lane.BACKGROUND)
+        return await self._peers.call(node, request, min(timeout_s, left_s), lane)
 
     @property
     def _timeout_s(self) -> float:
@@ -285,7 +287,9 @@ class Gossip(Part):
 
     # -- comparing many facts by hash tree ---------------------------------------------------------
 
-    async def _exchange_groups(self, node: NodeId, reply: GossipGroups, deadline_s: float) -> None:
+    async def _exchange_groups(
+        self, node: NodeId, reply: GossipGroups, deadline_s: float, lane: Lane
+    ) -> None:
         """Descend from the root of the hash tree, and exchange the groups that differ."""
         facts = self._view.facts
         requested_groups = [ROOT]
@@ -307,14 +311,16 @@ class Gossip(Part):
             theirs.update(zip(reply.names, reply.versions, strict=True))
             if not differing or len(theirs) >= PENDING_NAMES_MAX:
                 exchange = FactExchange(facts, list(theirs), list(theirs.values()), groups=listed)
-                await self._exchange_pieces(node, exchange, deadline_s)
+                await self._exchange_pieces(node, exchange, deadline_s, lane)
                 listed = []
                 theirs = {}
             if not differing:
                 return
             requested_groups = differing[-COMPARED_GROUPS_MAX:]
             differing = differing[:-COMPARED_GROUPS_MAX]
-            reply = await self._ask(node, GossipCompare(requested_groups), PIECE_S_MAX, deadline_s)
+            reply = await self._ask(
+                node, GossipCompare(requested_groups), PIECE_S_MAX, deadline_s, lane
+            )
 
     def on_compare(self, request: GossipCompare) -> GossipGroups:
         """Reply with the subgroups of each large group, and the facts of each small one.

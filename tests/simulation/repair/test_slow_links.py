@@ -18,7 +18,9 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import RequestError
 from dynamo.node.repair.handoff import Handoff
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages import transfers
+from dynamo.rpc.messages.anti_entropy import ListPartition
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import BUCKET, get, key_of, put
@@ -30,6 +32,7 @@ from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.restoring import restore_dump, states_in, take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.streams import count_requests, hold
+from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.unit.storage.samples import A, state
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -410,3 +413,24 @@ def test_fast_link_is_not_measured_and_carries_no_pieces(monkeypatch, repairs):
     with_repairs(repairs, scenario)
     assert requests[ReplicaPut]
     assert not [kind for kind in requests if kind.__module__ == transfers.__name__]
+
+
+def test_nodes_list_each_others_partitions_at_once_after_a_flush():
+    """Each listing fills its sender's window, and each reply waits for a gossip exchange."""
+
+    async def list_partition(node, peer):
+        node.ctx.slow_links.begin_measuring(peer)
+        request = ListPartition(0, 0, b"", node.ring.epoch)
+        return await node.links.peers.call(peer, request, 2.0, Lane.BACKGROUND)
+
+    async def scenario(world):
+        flush = await HttpPorts(world).ask("n1", "POST", "/buckets/flushed/flush")
+        assert flush.status == 204
+        await world.wait_until_healthy()
+        pages = await asyncio.gather(
+            world.call("n1", lambda node: list_partition(node, "n2")),
+            world.call("n2", lambda node: list_partition(node, "n1")),
+        )
+        assert [page.keys for page in pages] == [[], []]
+
+    with_repairs("nothing", scenario)

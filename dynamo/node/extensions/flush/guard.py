@@ -20,6 +20,7 @@ from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.transfers.message_sizes import payload_bytes
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, Precondition, Reply, Request
 from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
 from dynamo.rpc.server import Respond
@@ -132,12 +133,15 @@ class FlushAgreementGuard(Part):
         """Exchange gossip with a peer, so that both know the same flushes, then send its replies.
 
         A reply that is delayed during an exchange waits for the next exchange.
+
+        The exchange must not queue behind this node's background calls on a slow link. The peer
+        may be delaying their replies in the same way, so each node would wait for the other.
         """
         while held := self._held.pop(peer):
             self._held[peer] = []
             failure = None
             try:
-                await self._gossip.exchange(peer, EXCHANGE_S_MAX)
+                await self._gossip.exchange(peer, EXCHANGE_S_MAX, Lane.CLIENT)
                 await self._save(sorted(self._generations.unsaved))
             except DynamoError as error:
                 failure = self._failure(peer, error)
