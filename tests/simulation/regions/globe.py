@@ -115,9 +115,16 @@ class Globe:
         self.worlds[name] = world
         self.spread()
         await start(world)
-        self.cards[name] = await self.operate(
-            name, lambda it: it.make_region_card(CardRequest(name=name))
-        )
+        await self.adopt(**{name: world})
+
+    async def adopt(self, **worlds):
+        """Name running clusters as regions."""
+        self.worlds.update(worlds)
+        for name in worlds:
+            request = CardRequest(name=name)
+            self.cards[name] = await self.operate(
+                name, lambda it, request=request: it.make_region_card(request)
+            )
 
     def spread(self):
         """Put the delay between the machines of different regions."""

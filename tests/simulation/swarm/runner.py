@@ -1,43 +1,11 @@
-"""The swarm: worlds drawn from seeds, as unlike as they can be, and what must hold in all of them.
+"""The swarm: simulations that are drawn from seeds, and the invariants that must hold in them.
 
-One seed draws a cluster (3 to 9 nodes, N, settings, latencies), clients (quorums, keys, deletes)
-and a few kinds of trouble out of many: a world with everything in it is an average world, and
-hides what shows only where something is missing (Groce et al., "Swarm Testing", 2012).
+    python -m tests.simulation.swarm --only mixed --seeds 100 [--first-seed N]
+    python -m tests.simulation.swarm --only mixed --with dump --with slow-links --seconds 60
+    python -m tests.simulation.swarm --only mixed --seed N [--trace]
 
-`cluster/plans.py` turns a seed into a plan, and `cluster/trial.py` runs and checks it.
-
-    python -m tests.simulation.swarm --seconds 60 [--first-seed N]     fresh seeds, and counts
-    python -m tests.simulation.swarm --seeds 2000 [--first-seed N]     the same, by number
-    python -m tests.simulation.swarm --seed N                          digest of the trace of one
-    python -m tests.simulation.swarm --seed N --trace                  all of it, bytes included
-
-With --regions, a seed draws several clusters that are linked (`regions/trial.py`). Every second of
-those seeds, and every fourth of the others, draws a world of long outages instead (`outages/`).
-Without --regions, every eighth seed from 1000 on draws a world in which one of the store's guards
-fires on many nodes (`guards/`); with `--only guards`, every seed does. Another eighth has
-cold stores on slow disks, where no node may wait for a page on its event loop. So has a seventh
-of the worlds of regions, outages, guards, order and conditions, from seed 1000 on.
-
-Without --regions, one seed in sixteen from 1000 on checks availability from the first moment of a
-single fault (`onset/`). With `--only onset`, every seed does. One in 32 checks that stalls shorter
-than the grace period cause no wrong results (`grace/`, or `--only grace`). Another one in 32
-checks the guarantees of retried writes (`retries/`, or `--only retries`). One in 64 checks that
-nodes resume their actors safely (`actors/`, or `--only actors`). Another one in 64 races
-conditional writes over slow links (`conditions/slow_races.py`, or `--only winners`). One in 32
-runs several nodes per machine, with quorums that count machines (`machines/`, `--only machines`).
-One in 64 runs a light application beside a heavy job (`neighbours/`, or `--only neighbours`).
-One in 64 reads soon after a fault, while hints are pending (`healing/`, or `--only healing`).
-One in 64 repairs a node behind a slow link (`bottlenecks/`, or `--only bottlenecks`).
-One in 64 watches keys and prefixes through faults (`watches/`, or `--only watches`).
-One in 64 checks that the default conflict policy keeps every write (`causal/`, or `--only causal`).
-One in 64 runs the client's `update` beside other writes (`updates/`, or `--only updates`).
-
-With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
-`--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
-`--only conditions` the same for the keys of consistent buckets (`conditions/`). `--only late`
-delivers client requests after their timeout, and twice (`late/`). `--only transactions` checks
-that commands on several keys are strictly serializable (`transactions/`), and
-`--only object-transactions` the same for `POST /transactions` (`object_transactions/`).
+`--only` names a profile (`profiles.py`), which `engine/` runs, or one of the specialized `MODELS`.
+Without it, each seed draws its kind from `SEEDS_BY_KIND`. The simulation guide describes them.
 """
 
 import argparse
@@ -51,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from tests.search import GARBAGE_OBJECTS_MIN
 from tests.simulation.support.chunks import chunks_of_seed
 from tests.simulation.support.wakeups import WakeupAuditor
+from tests.simulation.swarm import open_bugs
 from tests.simulation.swarm.actors import trial as of_actors
 from tests.simulation.swarm.actors.dots import DotChecker
 from tests.simulation.swarm.bottlenecks import trial as of_bottlenecks
@@ -67,9 +36,10 @@ from tests.simulation.swarm.cluster.plans import (
     with_slow_disks,
 )
 from tests.simulation.swarm.cluster.stored_trees import trees_of_seed
-from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.conditions import slow_races
 from tests.simulation.swarm.conditions import trial as of_conditions
+from tests.simulation.swarm.engine import coverage, trial
+from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.features.table import FEATURES
 from tests.simulation.swarm.grace import trial as of_grace
 from tests.simulation.swarm.grace.plans import draw as draw_grace
@@ -91,6 +61,7 @@ from tests.simulation.swarm.ordering import trial as of_ordering
 from tests.simulation.swarm.ordering.plans import draw as draw_ordering
 from tests.simulation.swarm.outages import trial as of_outages
 from tests.simulation.swarm.outages.plans import draw as draw_outages
+from tests.simulation.swarm.profiles import PARTS, PROFILES
 from tests.simulation.swarm.regions import trial as of_regions
 from tests.simulation.swarm.retries import trial as of_retries
 from tests.simulation.swarm.retries.plans import draw as draw_retries
@@ -134,19 +105,59 @@ SEEDS_BY_KIND = {
 """The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 
 
+MODELS = {
+    # name: (draws a plan, runs it, whether some of its seeds have cold caches)
+    ORDER: (draw_ordering, of_ordering.run_plan, True),
+    CONDITIONS: (of_conditions.draw, of_conditions.run_plan, True),
+    TRANSACTIONS: (draw_transactions, of_transactions.run_plan, True),
+    OBJECT_TRANSACTIONS: (draw_object_transactions, of_object_transactions.run_plan, True),
+    GUARDS: (draw_guards, of_guards.run_plan, True),
+    WINNERS: (slow_races.draw, slow_races.run_plan, False),
+    MACHINES: (draw_machines, of_machines.run_plan, False),
+    NEIGHBOURS: (draw_neighbours, of_neighbours.run_plan, False),
+    HEALING: (draw_healing, of_healing.run_plan, False),
+    BOTTLENECKS: (draw_bottlenecks, of_bottlenecks.run_plan, False),
+    WATCHES: (draw_watches, of_watches.run_plan, False),
+    CAUSAL: (draw_causal, of_causal.run_plan, False),
+    UPDATES: (draw_updates, of_updates.run_plan, False),
+    LATE: (draw_late, of_late.run_plan, False),
+    ONSET: (draw_onset, of_onset.run_plan, False),
+    GRACE: (draw_grace, of_grace.run_plan, False),
+    RETRIES: (draw_retries, of_retries.run_plan, False),
+    ACTORS: (of_actors.draw, of_actors.run_plan, False),
+}
+"""The simulations that have their own plans and trials."""
+
+
 def run(
-    seed: int, *, regions: bool = False, only: str | None = None, keep_all: bool = False
+    seed: int,
+    *,
+    regions: bool = False,
+    only: str | None = None,
+    parts: tuple[str, ...] = (),
+    is_strict: bool = False,
+    keep_all: bool = False,
 ) -> Result:
-    """Turn a seed into a world, run it and judge it. All tests and commands come through here.
+    """Turn a seed into a simulation, run it and check it.
+
+    Args:
+        seed: determines everything.
+        regions: whether to draw linked clusters, unless `only` is given.
+        only: the name of a profile, a model or a feature.
+        parts: the names of parts that a profile's plan must include.
+        is_strict: whether the symptoms of open bugs count as violations.
+        keep_all: whether the trace keeps every event as text.
 
     Raises:
-        Exception: something failed that is no rule; its notes hold the trace and the replay.
+        Exception: something failed that is not a rule; its notes hold the trace and the replay.
     """
-    replay = f"python -m tests.simulation.swarm --seed {seed}"
-    if regions:
-        replay += " --regions"
-    if only:
-        replay += f" --only {only}"
+    words = ["python -m tests.simulation.swarm", f"--seed {seed}"]
+    words += ["--regions"] if regions else []
+    words += [f"--only {only}"] if only else []
+    words += [f"--with {name}" for name in parts]
+    replay = " ".join(words)
+    kind = only or kind_of(seed, regions=regions)
+    plan = PROFILES[kind].including(parts).draw(seed) if kind in PROFILES else None
     try:
         with (
             chunks_of_seed(seed),
@@ -154,11 +165,16 @@ def run(
             DotChecker().watching() as dots,
             WakeupAuditor().watching() as wakeups,
         ):
-            result = trees_judge.add_to(_run(seed, regions=regions, only=only, keep_all=keep_all))
+            if plan is None:
+                result = _run_model(seed, kind, regions=regions, keep_all=keep_all)
+            else:
+                result = trial.run_plan(seed, plan, keep_all=keep_all)
+            result = trees_judge.add_to(result)
     except Exception as error:
         error.add_note(f"replay: {replay}")
         raise
-    return replace(wakeups.add_to(dots.add_to(result)), replay=replay)
+    result = replace(wakeups.add_to(dots.add_to(result)), replay=replay)
+    return result if plan is None or is_strict else open_bugs.set_aside(result, plan)
 
 
 def kind_of(seed: int, *, regions: bool = False) -> str | None:
@@ -179,50 +195,15 @@ def _on_its_disks(seed: int, plan: Plan) -> Plan:
     return with_slow_disks(plan) if has_slow_disks else plan
 
 
-def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Result:
+def _run_model(seed: int, kind: str | None, *, regions: bool, keep_all: bool) -> Result:
     read_s = SLOW_READ_S if seed >= NAMED_SEEDS and seed % 7 == 2 else None
     how = {"keep_all": keep_all, "read_s": read_s}
-    kind = only or kind_of(seed, regions=regions)
-    if kind == ORDER:
-        return of_ordering.run_plan(seed, draw_ordering(seed), **how)
-    if kind == CONDITIONS:
-        return of_conditions.run_plan(seed, of_conditions.draw(seed), **how)
-    if kind == TRANSACTIONS:
-        return of_transactions.run_plan(seed, draw_transactions(seed), **how)
-    if kind == OBJECT_TRANSACTIONS:
-        return of_object_transactions.run_plan(seed, draw_object_transactions(seed), **how)
-    if kind == WINNERS:
-        return slow_races.run_plan(seed, slow_races.draw(seed), keep_all=keep_all)
-    if kind == MACHINES:
-        return of_machines.run_plan(seed, draw_machines(seed), keep_all=keep_all)
-    if kind == NEIGHBOURS:
-        return of_neighbours.run_plan(seed, draw_neighbours(seed), keep_all=keep_all)
-    if kind == HEALING:
-        return of_healing.run_plan(seed, draw_healing(seed), keep_all=keep_all)
-    if kind == BOTTLENECKS:
-        return of_bottlenecks.run_plan(seed, draw_bottlenecks(seed), keep_all=keep_all)
-    if kind == WATCHES:
-        return of_watches.run_plan(seed, draw_watches(seed), keep_all=keep_all)
-    if kind == CAUSAL:
-        return of_causal.run_plan(seed, draw_causal(seed), keep_all=keep_all)
-    if kind == UPDATES:
-        return of_updates.run_plan(seed, draw_updates(seed), keep_all=keep_all)
-    if kind == LATE:
-        return of_late.run_plan(seed, draw_late(seed), keep_all=keep_all)
-    if kind == GUARDS:
-        return of_guards.run_plan(seed, draw_guards(seed), **how)
-    if kind == ONSET:
-        return of_onset.run_plan(seed, draw_onset(seed), keep_all=keep_all)
-    if kind == GRACE:
-        return of_grace.run_plan(seed, draw_grace(seed), keep_all=keep_all)
-    if kind == RETRIES:
-        return of_retries.run_plan(seed, draw_retries(seed), keep_all=keep_all)
-    if kind == ACTORS:
-        return of_actors.run_plan(seed, of_actors.draw(seed), keep_all=keep_all)
-    if only:
-        return of_cluster.run_plan(
-            seed, _on_its_disks(seed, draw_for(seed, FEATURES[only])), keep_all=keep_all
-        )
+    if kind in MODELS:
+        draw_plan, run_plan, has_cold_seeds = MODELS[kind]
+        return run_plan(seed, draw_plan(seed), **how if has_cold_seeds else {"keep_all": keep_all})
+    if kind in FEATURES:
+        plan = _on_its_disks(seed, draw_for(seed, FEATURES[kind]))
+        return of_cluster.run_plan(seed, plan, keep_all=keep_all)
     if kind == OUTAGES:
         return of_outages.run_plan(seed, draw_outages(seed, regions=regions), **how)
     if regions:
@@ -237,7 +218,7 @@ class Campaign:
     Attributes:
         first_seed: of them; they are consecutive.
         regions: whether they draw linked clusters.
-        only: the one feature that has clients, if not all have.
+        only: as for `run`, like `parts` and `is_strict`.
         seeds: how many.
         cpu_s: what they took.
         virtual_s: how long their worlds lasted.
@@ -245,11 +226,15 @@ class Campaign:
         seen: what happened in all of them together.
         failures: what went wrong, each with the command that replays it.
         seeds_by_rule: those that have broken each rule, or raised each type of error.
+        seeds_by_open_bug: those that have shown the symptom of each open bug.
+        met: the pairs of parts that have been active at the same time.
     """
 
     first_seed: int
     regions: bool = False
     only: str | None = None
+    parts: tuple[str, ...] = ()
+    is_strict: bool = False
     seeds: int = 0
     cpu_s: float = 0.0
     virtual_s: float = 0.0
@@ -257,6 +242,8 @@ class Campaign:
     seen: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
     seeds_by_rule: dict[str, list[int]] = field(default_factory=dict)
+    seeds_by_open_bug: dict[str, list[int]] = field(default_factory=dict)
+    met: set[tuple[str, str]] = field(default_factory=set)
 
     def run(self, cpu_s: float, *, trace: bool, seeds_max: float = math.inf) -> None:
         """Run so many seeds, or until that much CPU time is spent."""
@@ -265,14 +252,22 @@ class Campaign:
             seed = self.first_seed + self.seeds
             self.seeds += 1
             try:
-                result = run(seed, regions=self.regions, only=self.only)
+                result = run(
+                    seed,
+                    regions=self.regions,
+                    only=self.only,
+                    parts=self.parts,
+                    is_strict=self.is_strict,
+                )
             except Exception as error:
                 notes = error.__notes__[0 if trace else -2 :]
                 self.failures.append("\n".join([f"{error!r}", *notes]))
                 rules = {type(error).__name__}
             else:
                 self._add(result, trace=trace)
-                rules = {violation.rule for violation in result.violations}
+                rules = result.broken_rules
+                for bug in result.known:
+                    self.seeds_by_open_bug.setdefault(f"open bug, {bug}", []).append(seed)
             for rule in rules:
                 self.seeds_by_rule.setdefault(rule, []).append(seed)
             self.cpu_s = time.process_time() - begun_s
@@ -281,6 +276,7 @@ class Campaign:
         self.virtual_s += result.virtual_s
         self.troubles += result.troubles
         self.seen += result.seen
+        self.met |= result.met
         if result.violations:
             self.failures.append(f"{result.trace}\n{result}" if trace else str(result))
 
@@ -294,7 +290,7 @@ class Campaign:
             f" {len(self.failures)} failures"
         ) + "".join(
             f"\n{len(seeds):10}  {rule}: {' '.join(map(str, seeds))}"
-            for rule, seeds in sorted(self.seeds_by_rule.items())
+            for rule, seeds in sorted((self.seeds_by_rule | self.seeds_by_open_bug).items())
         )
 
 
@@ -306,44 +302,42 @@ def main() -> None:
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--seed", type=int, help="run this one only, and print its digest")
     parser.add_argument("--trace", action="store_true", help="print traces too")
+    parser.add_argument("--events", action="store_true", help="print a seed's readable events")
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
+    parser.add_argument("--only", choices=[*PROFILES, *MODELS, *FEATURES], help="one kind of seed")
     parser.add_argument(
-        "--only",
-        choices=[
-            ORDER,
-            CONDITIONS,
-            GUARDS,
-            ONSET,
-            GRACE,
-            RETRIES,
-            ACTORS,
-            LATE,
-            WINNERS,
-            MACHINES,
-            NEIGHBOURS,
-            HEALING,
-            BOTTLENECKS,
-            WATCHES,
-            CAUSAL,
-            UPDATES,
-            TRANSACTIONS,
-            OBJECT_TRANSACTIONS,
-            *FEATURES,
-        ],
-        help="the clients of this feature alone",
+        "--with",
+        dest="parts",
+        action="append",
+        default=[],
+        choices=[part.name for part in PARTS],
+        help="a part that every plan of the profile includes; may be repeated",
     )
+    parser.add_argument("--strict", action="store_true", help="also fail on open bugs")
     asked = parser.parse_args()
+    if asked.parts and asked.only not in PROFILES:
+        parser.error("--with needs a profile, such as --only mixed")
     gc.set_threshold(GARBAGE_OBJECTS_MIN)
+    selection = {
+        "regions": asked.regions,
+        "only": asked.only,
+        "parts": tuple(asked.parts),
+        "is_strict": asked.strict,
+    }
     if asked.seed is not None:
-        result = run(asked.seed, regions=asked.regions, only=asked.only, keep_all=asked.trace)
-        sys.stdout.write((result.trace if asked.trace else result.digest) + "\n")
+        result = run(asked.seed, keep_all=asked.trace, **selection)
+        sys.stdout.write((result.trace if asked.trace or asked.events else result.digest) + "\n")
+        for bug, violations in result.known.items():
+            sys.stdout.write(f"open bug, {bug}: {violations[0]}\n")
         sys.exit(str(result) if result.violations else 0)
-    campaign = Campaign(first_seed=asked.first_seed, regions=asked.regions, only=asked.only)
+    campaign = Campaign(first_seed=asked.first_seed, **selection)
     cpu_s = math.inf if asked.seeds else asked.seconds
     campaign.run(cpu_s, trace=asked.trace, seeds_max=asked.seeds or math.inf)
     for failure in campaign.failures:
         sys.stdout.write(f"{failure}\n\n")
     for name, count in sorted(campaign.seen.items()):
         sys.stdout.write(f"{count:10}  {name}\n")
+    if asked.only == "mixed":
+        sys.stdout.write(f"{coverage.describe(PARTS, campaign.met)}\n")
     sys.stdout.write(f"{campaign}\n")
     sys.exit(bool(campaign.failures))

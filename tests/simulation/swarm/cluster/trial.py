@@ -13,7 +13,7 @@ sides      in some worlds, nodes are then removed on both sides of a split
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from chaos.simulation.world import EPOCH_MS, World, until
 from dynamo.core.encoding.codec import decode_siblings
@@ -52,6 +52,7 @@ from tests.simulation.swarm.cluster.ttl_clients import Visitors
 from tests.simulation.swarm.cluster.workload import CHANGING, Client
 from tests.simulation.swarm.conditions.consistent_keys import CONSISTENT
 from tests.simulation.swarm.conditions.races import RACE_TYPES
+from tests.simulation.swarm.engine.result import Result
 
 QUIET_S_MAX = 120.0
 """How long replicas may take to be equal again when all is well, with nobody reading."""
@@ -72,35 +73,6 @@ BAD_DISK_ERRORS = frozenset(
     }
 )
 """What nodes may complain of in a world with bad disks, or with too many writes for them."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Result:
-    """What came of a seed.
-
-    Attributes:
-        replay: the command that runs it again, if `swarm.run` has drawn its world.
-        violations: rules that were broken.
-        digest: of the trace.
-        trace: as text.
-        seen: what happened, and how often: troubles, outcomes, what nodes counted.
-        troubles: that happened.
-        callbacks: of the loop: what it cost.
-        virtual_s: how long it took, on the virtual clock.
-    """
-
-    replay: str = ""
-    violations: list[Violation]
-    digest: str
-    trace: str
-    seen: Counter[str]
-    troubles: int
-    callbacks: int
-    virtual_s: float
-
-    def __str__(self) -> str:
-        broken = "\n".join(map(str, self.violations))
-        return f"{broken}\nreplay: {self.replay}" if self.replay else broken
 
 
 def run_plan(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:

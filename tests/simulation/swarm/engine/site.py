@@ -1,0 +1,185 @@
+"""The state that the parts of one simulation share."""
+
+import asyncio
+import random
+from collections import Counter
+from dataclasses import replace
+
+from chaos.simulation.front_ends import serve_clients
+from chaos.simulation.world import until
+from dynamo.core.ids import Bucket
+from tests.simulation.support.checks import Violation
+from tests.simulation.support.service import JudgedWorld
+from tests.simulation.swarm.engine.guarantees import GuaranteeTable
+from tests.simulation.swarm.engine.ports import ask_http
+
+RECOVERY_S_MAX = 300
+
+
+class Site:
+    """The cluster under test, and what has happened to it.
+
+    Attributes:
+        world: the cluster that the faults and operations affect.
+        regions: the clusters that share buckets with it.
+        clusters: all clusters on the network, including the targets of restores.
+        workloads: the running workloads.
+        faults: the faults so far, including those of the current round that have yet to begin.
+        round: the timing of the current round.
+        leaving: the nodes that an operator has asked to leave. Clients avoid them.
+        flushes: by bucket, the start and end of each flush that may have taken effect.
+        round_trip_s: the usual round-trip time between nodes, if it is significant.
+        n_val_max: the highest `n_val` so far. The cluster keeps at least this many machines.
+    """
+
+    def __init__(self, seed, plan):
+        self.seed = seed
+        self.plan = plan
+        self.world = None
+        self.regions = []
+        self.clusters = []
+        self.workloads = []
+        self.faults = []
+        self.round = None
+        self.leaving = set()
+        self.flushes = {}
+        self.round_trip_s = 0.0
+        self.n_val_max = 3
+        self.task_group = None
+        self._background = []
+        self.guarantees = GuaranteeTable(self)
+        self.violations = []
+        self.seen = Counter()
+        self._labels = Counter()
+
+    def new_rng(self, label):
+        """A generator that depends on the seed, the label and the label's earlier uses."""
+        self._labels[label] += 1
+        return random.Random(f"{self.seed}/{label}/{self._labels[label]}")
+
+    def now_s(self):
+        return self.world.loop.time()
+
+    def in_background(self, work):
+        """Start a task that may run until the simulation ends."""
+        self._background.append(task := self.task_group.create_task(work))
+        return task
+
+    def cancel_background_tasks(self):
+        for task in self._background:
+            task.cancel()
+
+    def note(self, text):
+        self.world.trace.note_readable_event(text)
+
+    def report(self, rule, key, text):
+        self.note(f"VIOLATION {rule}: {key}: {text}")
+        self.violations.append(Violation(rule=rule, key=str(key), text=text))
+
+    @property
+    def loses_data(self):
+        return any(part.loses_data for part in self.plan.parts)
+
+    @property
+    def entry_nodes(self):
+        """The nodes that a load balancer would use. They may be cut off from the other nodes."""
+        machines = self.world.machines
+        staying = [name for name in self.world.names if name not in self.leaving]
+        serving = [
+            name for name in staying if machines[name].is_serving and not machines[name].is_paused
+        ]
+        return serving or staying
+
+    def machine_of(self, node):
+        return self.world.machines[node].settings.get("machine", node)
+
+    def nodes_on(self, machine):
+        return [node for node in self.world.names if self.machine_of(node) == machine]
+
+    def count_lasting_machines(self, without=None):
+        """The machines that hold data now, and are going to keep it."""
+        holders = min(
+            (
+                node.view.placement.replica_nodes
+                for node in self.world.running_nodes()
+                if node.is_serving
+            ),
+            key=len,
+            default=self.world.names,
+        )
+        return len(set(map(self.machine_of, set(holders) - self.leaving - {without})))
+
+    def properties_of(self, bucket):
+        node = self.world.node(self.entry_nodes[0])
+        return node.view.properties.properties_of(bucket)
+
+    def may_be_flushed(self, bucket, since_s):
+        """Whether a flush may have removed what was written to a bucket from `since_s` on."""
+        return any(ended_s >= since_s for _, ended_s in self.flushes.get(bucket, ()))
+
+    def add_cluster(self, prefix):
+        """Another cluster of three stopped nodes on the same network."""
+        options = replace(self.world.options, prefix=prefix, nodes=3, seeds=3)
+        types = {
+            name: {**properties, "n_val": min(properties.get("n_val", 3), 3)}
+            for name, properties in options.cluster.bucket_types.items()
+        }
+        cluster = replace(options.cluster, name=prefix, bucket_types=types)
+        world = JudgedWorld(
+            self.world.loop, self.seed, replace(options, cluster=cluster), self.world
+        )
+        serve_clients(world)
+        self.clusters.append(world)
+        return world
+
+    async def set_properties(self, bucket, properties, node=None):
+        """Change the properties of a bucket, or of a type if the bucket's name is empty."""
+        self.n_val_max = max(self.n_val_max, properties.get("n_val", 0))
+        path = f"{path_of(bucket)}/props"
+        response = await ask_http(
+            node or self.entry_nodes[0], "PUT", path, {}, {"props": properties}
+        )
+        self.note(f"PUT {path} {properties}: {response.failure or response.status}")
+        return response
+
+    async def wait_until_settled(self):
+        """Wait until all nodes serve and agree, and no partition is moving or being rebuilt."""
+
+        def obstacles():
+            found = []
+            for world in (self.world, *self.regions):
+                found += world.describe_disagreements()
+                for name in world.names:
+                    machine = world.machines[name]
+                    if not machine.is_serving or not machine.node.stores.refill.has_all_data:
+                        found.append(f"{name} is not ready")
+            return found
+
+        try:
+            await until(lambda: not obstacles(), within_s=RECOVERY_S_MAX, every_s=0.2)
+        except TimeoutError as error:
+            raise TimeoutError(f"the cluster did not recover: {obstacles()}") from error
+
+
+class RoundClock:
+    """The timing of one round.
+
+    Attributes:
+        faults: the round's faults.
+        onset_s: when the first of them begins.
+        has_ended: set when the clients should stop.
+    """
+
+    def __init__(self, faults, onset_s):
+        self.faults = faults
+        self.onset_s = onset_s
+        self.has_ended = asyncio.Event()
+
+    def slowdown(self, now_s):
+        """The factor for the clients' pauses, which keeps a long round from being expensive."""
+        return max(1.0, (now_s - self.onset_s) / 4)
+
+
+def path_of(bucket: Bucket):
+    path = f"/types/{bucket.bucket_type.decode()}"
+    return f"{path}/buckets/{bucket.bucket.decode()}" if bucket.bucket else path

@@ -1,0 +1,56 @@
+"""The product's open bugs that the swarm finds, each declared by its symptom.
+
+A violation that matches an entry does not fail its seed, but every run lists it, and `--strict`
+treats it like any other. Delete an entry together with its bug.
+"""
+
+import re
+from dataclasses import dataclass, replace
+
+
+@dataclass(frozen=True, slots=True)
+class OpenBug:
+    """One symptom.
+
+    Attributes:
+        pattern: a regular expression that is found in the violation's text.
+        parts: the names of the parts without which the bug cannot occur.
+    """
+
+    description: str
+    pattern: str
+    parts: tuple[str, ...] = ()
+
+    def explains(self, violation, plan):
+        return plan.names.issuperset(self.parts) and re.search(self.pattern, str(violation))
+
+
+_TIMED_OUT = "^(stays unavailable|unlocked|unavailable): .*(timed out|not enough time|no re)"
+
+OPEN_BUGS = (
+    OpenBug("a dump can hold part of a transaction", "^restored total: ", ("dump",)),
+    OpenBug("a full cache refuses an MSET", "^unavailable: key cache MSET: OOM", ("cache",)),
+    OpenBug("timers defeat transactions on slow links", _TIMED_OUT, ("slow-links",)),
+    OpenBug("timers defeat transactions on uneven links", _TIMED_OUT, ("uneven-links",)),
+    OpenBug(
+        "pipelined SETs block keys that have a majority",
+        "^unavailable: key pipelines .*timed out.*faults: (?!none)",
+        ("pipelines",),
+    ),
+    OpenBug("a MULTI takes effect after the DEL that cancels it", "^cancelled: "),
+    OpenBug("a MULTI commits after its client has given up", "^abandoned: "),
+    OpenBug("a read keeps a key from being restored", "^restore: .*conflict", ("dump",)),
+)
+
+
+def set_aside(result, plan):
+    """Move the symptoms of open bugs from a result's `violations` to its `known`."""
+    violations = []
+    known = {}
+    for violation in result.violations:
+        bug = next((bug for bug in OPEN_BUGS if bug.explains(violation, plan)), None)
+        if bug is None:
+            violations.append(violation)
+        else:
+            known.setdefault(bug.description, []).append(violation)
+    return replace(result, violations=violations, known=known)

@@ -1,0 +1,185 @@
+"""The ways in which a cluster can differ from the default for a whole simulation."""
+
+from dataclasses import replace
+from itertools import permutations, product
+
+from chaos.checkers.recordings.values import make_incompressible_text
+from dynamo.core.ids import Bucket
+from tests.simulation.regions.globe import LINK_PORT, Globe
+from tests.simulation.swarm.cluster.plans import SLOW_READ_S
+from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
+from tests.simulation.swarm.engine.part import Part
+from tests.simulation.swarm.engine.ports import ask_redis
+
+REDIS = Bucket(b"redis", b"")
+CACHE_DATABASE = 14
+SHARED_DATABASE = 15
+
+
+class SharedMachines(Part):
+    """Some machines run several nodes, and quorums count machines."""
+
+    name = "shared-machines"
+    machines = 3
+
+    def prepare_machines(self, world):
+        for number, machine in enumerate(world.machines.values()):
+            machine.settings["machine"] = f"m{number % self.machines + 1}"
+
+
+class MixedReplicaCounts(Part):
+    """Each bucket type has its own `n_val`."""
+
+    name = "mixed-n_val"
+    weight = 2
+    n_vals = (1, 1, 2, 3, 4, 5)
+
+    async def set_up(self):
+        site = self.site
+        in_use = {workload.bucket_type for workload in site.workloads}
+        machine_count = len(set(map(site.machine_of, self.world.names)))
+        for name in sorted(in_use | {"default", "redis"}):
+            lowest = 2 if site.loses_data and name in in_use else 1
+            n_val = self.rng.choice([n for n in self.n_vals if lowest <= n <= machine_count])
+            response = await site.set_properties(Bucket(name.encode(), b""), {"n_val": n_val})
+            assert response.status == 204, response
+            await site.wait_until_settled()
+
+
+class SlowLinks(Part):
+    """The nodes are far apart."""
+
+    name = "slow-links"
+    weight = 2
+    round_trips_s = (0.02, 0.1, 0.1, 0.2, 0.3, 0.4)
+
+    def prepare_machines(self, world):
+        self.site.round_trip_s = self.rng.choice(self.round_trips_s)
+        self.site.note(f"round trips take {self.site.round_trip_s} s")
+        world.on_start.append(self._add_distance)
+
+    async def _add_distance(self, machine, _wire):
+        if machine.starts == 1:
+            for pair in permutations(self.world.machines, 2):
+                link = self.world.network.link(*pair)
+                link.base_s = max(link.base_s, self._draw_latency_s())
+
+    def _draw_latency_s(self):
+        return self.site.round_trip_s / 2
+
+
+class UnevenLinks(SlowLinks):
+    """Some links are much slower than others, so a write reaches its replicas one by one."""
+
+    name = "uneven-links"
+    weight = 1
+    conflicts = {"slow-links": "both set the latency of all links"}
+    round_trips_s = (0.04, 0.1)
+
+    def _draw_latency_s(self):
+        return self.rng.choice((0, 0, self.site.round_trip_s / 2))
+
+
+class SmallDisks(Part):
+    """Each disk has room for the workloads, but not for many times their size."""
+
+    name = "small-disks"
+    excused = BAD_DISK_ERRORS
+    disk_bytes = 2 * 2**20
+
+    def prepare_machines(self, world):
+        world.on_start.append(self._limit)
+
+    async def _limit(self, machine, _wire):
+        machine.disk.bytes_max = self.disk_bytes
+
+
+class Eviction(SmallDisks):
+    """A cache has filled the disks, so nodes must evict its keys to make room for any write."""
+
+    name = "eviction"
+    value_bytes = 60_000
+
+    async def set_up(self):
+        site = self.site
+        cache = Bucket(b"redis", b"%d" % CACHE_DATABASE)
+        await site.set_properties(cache, {"eviction": "allkeys-random"})
+        await site.wait_until_settled()
+        copies_per_node = site.properties_of(cache).n_val / len(self.world.names)
+        value = make_incompressible_text(self.value_bytes)
+        for number in range(int(self.disk_bytes / self.value_bytes / copies_per_node)):
+            node = self.rng.choice(self.world.names)
+            replies = await ask_redis(node, CACHE_DATABASE, [("SET", f"page{number}", value)])
+            if replies.failure:
+                self.report("unavailable", "eviction SET", replies.failure)
+
+
+class ColdCaches(Part):
+    """No data is cached, and disk reads are slow."""
+
+    name = "cold-caches"
+
+    def configure(self, options):
+        return replace(options, read_s=SLOW_READ_S)
+
+
+class SkewedClocks(Part):
+    """The wall clocks differ."""
+
+    name = "skewed-clocks"
+    skews_ms = (50, 500)
+
+    def configure(self, options):
+        return replace(options, clocks_ms=self.rng.choice(self.skews_ms))
+
+
+class Regions(Part):
+    """A second region shares every bucket type or Redis database that a workload can spare.
+
+    A workload's bucket cannot be shared if it relies on linearizability.
+    """
+
+    name = "regions"
+    weight = 0.7
+    delay_s = 0.04
+
+    def configure(self, options):
+        settings = replace(options.settings, link_port=LINK_PORT)
+        return replace(options, prefix="eu", settings=settings)
+
+    async def set_up(self):
+        site = self.site
+        other = site.add_cluster("us")
+        for one, far in product(self.world.names, other.names):
+            self.world.network.link(one, far).base_s = self.delay_s
+            self.world.network.link(far, one).base_s = self.delay_s
+        for machine in other.machines.values():
+            machine.level_max = next(self.world.running_nodes()).view.level
+        await other.start_all()
+        site.regions.append(other)
+        self._globe = globe = Globe(self.world, site.seed)
+        await globe.adopt(eu=self.world, us=other)
+        await globe.link("eu", "us")
+        uses_redis = any(workload.bucket_type == "redis" for workload in site.workloads)
+        uses_redis |= "eviction" in site.plan.names
+        shares = [("redis", str(SHARED_DATABASE) if uses_redis else "")]
+        shares += [(name, "") for name in ("default", "siblings", "counters", "sets")]
+        for bucket_type, bucket in shares:
+            await globe.share("eu", "us", bucket_type=bucket_type, bucket=bucket, claims="each")
+
+    async def check(self):
+        await self._globe.wait("eu", "us", timeout_s=120)
+        await self._globe.wait("us", "eu", timeout_s=120)
+
+
+CONFIGURATIONS = (
+    SharedMachines,
+    MixedReplicaCounts,
+    SlowLinks,
+    UnevenLinks,
+    SmallDisks,
+    Eviction,
+    ColdCaches,
+    SkewedClocks,
+    Regions,
+)

@@ -1,0 +1,231 @@
+"""What operators do through the HTTP port, while clients work and faults occur.
+
+A fault may make an operation fail. It then does not count as having met the other parts.
+"""
+
+import asyncio
+import math
+from contextlib import suppress
+from dataclasses import dataclass
+
+from chaos.simulation.process import ProcessDied
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
+from dynamo.core.ids import Bucket
+from dynamo.features.dumps.rules import contents
+from tests.simulation.support.checks import Outcome
+from tests.simulation.swarm.engine.part import Part
+from tests.simulation.swarm.engine.ports import ask_http
+from tests.simulation.swarm.engine.site import path_of
+
+_BINARY = {"Content-Type": "application/octet-stream"}
+
+
+class Operation(Part):
+    """One action in one round. It begins shortly before or after the first fault."""
+
+    def aim(self):
+        """Prepare the action at the start of its round, before the faults choose their victims."""
+
+    async def act(self):
+        """Return whether the cluster has accepted the action."""
+        raise NotImplementedError
+
+    async def run(self):
+        lead_s = self.site.round.onset_s - self.site.now_s()
+        await asyncio.sleep(self.rng.uniform(0, lead_s + self.rng.choice((0, 0, 2))))
+        return await self.act()
+
+    async def ask(self, method, path, body=b"", headers=None, node=None):
+        node = node or self.rng.choice(self.site.entry_nodes)
+        response = await ask_http(node, method, path, headers, body, wait_s=60)
+        self.site.note(f"{method} {path} at {node}: {response.failure or response.status}")
+        if response.status == 500:
+            self.report("rejected", path, response.failure)
+        return response
+
+    async def change_members(self, **changes):
+        node = self.rng.choice(self.site.entry_nodes)
+        response = await self.ask("POST", "/admin/cluster/plans", changes, node=node)
+        if response.status != 200:
+            return Outcome.FAILED
+        plan = {"plan": response.json["plan"]}
+        return (await self.ask("POST", "/admin/cluster/commit", plan, node=node)).outcome
+
+
+class Join(Operation):
+    name = "join"
+
+    def aim(self):
+        """The machine exists from the start of the round, so that link faults apply to it too."""
+        self._node = self.world.add_machine()
+
+    async def act(self):
+        with suppress(ProcessDied):
+            await self.world.start(self._node)
+        return True
+
+
+class Leave(Operation):
+    name = "leave"
+
+    async def act(self):
+        site = self.site
+        node = self.rng.choice(site.entry_nodes)
+        if site.count_lasting_machines(without=node) < site.n_val_max:
+            return False
+        site.leaving.add(node)
+        outcome = await self.change_members(leave=[node])
+        if outcome is Outcome.FAILED:
+            site.leaving.remove(node)
+        return outcome is Outcome.ACKNOWLEDGED
+
+
+class ChangeReplicaCount(Operation):
+    name = "change-n_val"
+
+    async def act(self):
+        site = self.site
+        bucket_type = self.rng.choice(site.workloads).bucket.bucket_type
+        node = self.rng.choice(site.entry_nodes)
+        n_val = self.rng.randint(2, min(site.count_lasting_machines(), 5))
+        response = await site.set_properties(Bucket(bucket_type, b""), {"n_val": n_val}, node)
+        return response.status == 204
+
+
+class ChangeProperties(Operation):
+    """Changes a property that must not affect any result."""
+
+    name = "change-properties"
+    changes = ({"compression": "none"}, {"compression": "zstd"}, {"ttl_s": 86_400})
+
+    async def act(self):
+        bucket = self.rng.choice(self.site.workloads).bucket
+        node = self.rng.choice(self.site.entry_nodes)
+        response = await self.site.set_properties(bucket, self.rng.choice(self.changes), node)
+        return response.status == 204
+
+
+class Flush(Operation):
+    """Flushes a workload's bucket if it tolerates that, and otherwise another of the same type."""
+
+    name = "flush"
+
+    async def act(self):
+        workload = self.rng.choice(self.site.workloads)
+        bucket = workload.bucket
+        if not workload.tolerates_flushes:
+            bucket = Bucket(bucket.bucket_type, b"13")
+        flushes = self.site.flushes.setdefault(bucket, [])
+        flushes.append(period := [self.site.now_s(), math.inf])
+        response = await self.ask("POST", f"{path_of(bucket)}/flush")
+        if response.outcome is Outcome.FAILED:
+            flushes.remove(period)
+        elif response.outcome is Outcome.ACKNOWLEDGED:
+            period[1] = self.site.now_s()
+        return response.outcome is Outcome.ACKNOWLEDGED
+
+
+class Upgrade(Operation):
+    """Raises the feature level of a cluster that the previous release has founded."""
+
+    name = "upgrade"
+    weight = 0.5
+
+    def prepare_machines(self, world):
+        for machine in world.machines.values():
+            machine.level_max = LEVEL_MIN
+
+    async def set_up(self):
+        for world in self.site.clusters:
+            for name, machine in world.machines.items():
+                if machine.level_max < LEVEL_MAX:
+                    await world.stop(name)
+                    machine.level_max = LEVEL_MAX
+            await world.start_all()
+
+    async def act(self):
+        if (await self.ask("POST", "/admin/cluster/upgrade")).status != 200:
+            return False
+        for region in self.site.regions:  # replication pauses until their levels are equal
+            await self.ask("POST", "/admin/cluster/upgrade", node=region.names[0])
+        return True
+
+    async def check(self):
+        if not await self.act():
+            self.report("upgrade", "*", "a healthy cluster has refused to raise its level")
+
+
+@dataclass(slots=True)
+class Dump:
+    began_s: float
+    header: contents.DumpHeader
+    pages: list[contents.DumpPage]
+    ended_s: float = math.inf
+
+
+class DumpAndRestore(Operation):
+    """Takes a dump. In the end, it is restored into a new cluster, which each workload checks."""
+
+    name = "dump"
+    weight = 2
+    _dump = None
+
+    async def act(self):
+        began_s = self.site.now_s()
+        node = self.rng.choice(self.site.entry_nodes)
+        everything = contents.KeySelection()
+        start = await self._post(node, "/admin/dump", everything, contents.DumpStart)
+        if start is None:
+            return False
+        dump = Dump(began_s, start.header, [])
+        cursor = contents.DumpCursor()
+        while cursor.partition < start.header.partitions:
+            request = contents.DumpPageRequest(
+                origin=start.header.origin,
+                selection=everything,
+                bucket_types=[entry.bucket_type for entry in start.header.buckets],
+                behind=start.behind,
+                cursor=cursor,
+                format=start.header.format,
+            )
+            page = await self._post(node, "/admin/dump/pages", request, contents.DumpPage)
+            if page is None:
+                return False
+            dump.pages.append(page)
+            cursor = page.cursor
+        dump.ended_s = self.site.now_s()
+        self._dump = dump
+        return True
+
+    async def check(self):
+        if (dump := self._dump) is None:
+            return
+        target = self.site.add_cluster(f"restored{int(dump.began_s * 1000)}-")
+        await target.start_all()
+        await asyncio.sleep(1)
+        node = target.names[0]
+        for workload in self.site.workloads:
+            await workload.before_restore(node)
+        preparation = contents.RestorePreparation(dump.header, keep_properties=True)
+        notes = await self._post(node, "/admin/restore", preparation, contents.RestoreNotes)
+        assert notes is not None and not notes.conflicts, notes  # noqa: PT018
+        for page in dump.pages:
+            request = contents.RestorePageRequest(
+                dump.header.origin, page.keys, page.states, pieces=page.pieces
+            )
+            outcomes = await self._post(node, "/admin/restore/pages", request, list[str])
+            if outcomes is None or "conflict" in outcomes:
+                self.report("restore", "*", f"a new cluster has responded with {outcomes}")
+                break
+        else:
+            for workload in self.site.workloads:
+                await workload.check_restored(node, dump)
+        for name in target.names:
+            target.retire(name)
+
+    async def _post(self, node, path, request, shape):
+        response = await self.ask("POST", path, contents.encode(request), _BINARY, node)
+        return contents.decode(response.body, shape) if response.status == 200 else None
+
+
+OPERATIONS = (Join, Leave, ChangeReplicaCount, ChangeProperties, Flush, Upgrade, DumpAndRestore)

@@ -1,0 +1,61 @@
+"""The named selections of parts, which `--only NAME` runs."""
+
+import importlib
+from pathlib import Path
+
+from tests.simulation.swarm.engine.plan import Choice, Profile
+from tests.simulation.swarm.engine.workload import Workload
+from tests.simulation.swarm.parts.configurations import CONFIGURATIONS
+from tests.simulation.swarm.parts.faults import FAULTS
+from tests.simulation.swarm.parts.operations import OPERATIONS
+
+
+def _find_workloads():
+    """Every `Workload` with a name that a file in `workloads/` defines."""
+    found = []
+    for path in sorted(Path(__file__).with_name("workloads").glob("*.py")):
+        module = importlib.import_module(f"tests.simulation.swarm.workloads.{path.stem}")
+        for value in vars(module).values():
+            is_own_class = isinstance(value, type) and value.__module__ == module.__name__
+            if is_own_class and issubclass(value, Workload) and value.name:
+                found.append(value)
+    return tuple(found)
+
+
+WORKLOADS = _find_workloads()
+
+MIXED = Profile(
+    configurations=Choice(CONFIGURATIONS, counts=(0, 1, 1, 2, 2, 3)),
+    workloads=Choice(WORKLOADS, counts=(1, 2, 2, 3)),
+    faults=Choice(FAULTS, counts=(0, 1, 1, 1, 1, 2)),
+    operations=Choice(OPERATIONS, counts=(0, 0, 0, 1, 1, 2)),
+)
+"""Crosses every part with every other."""
+
+PARTS = (*CONFIGURATIONS, *WORKLOADS, *FAULTS, *OPERATIONS)
+
+
+def _named(*names):
+    by_name = {part.name: part for part in PARTS}
+    return tuple(by_name[name] for name in names)
+
+
+PROFILES = {
+    "mixed": MIXED,
+    "serializable": Profile(
+        configurations=Choice(_named("mixed-n_val", "slow-links", "skewed-clocks"), (0, 0, 1)),
+        workloads=Choice(
+            _named("redis-appends", "http-appends", "redis-transfers", "http-transfers")
+        ),
+        faults=Choice(
+            tuple(
+                fault.using(durations_s=(0.3, 1.5, 4.0))
+                for fault in FAULTS
+                if fault.name != "region-outage"
+            ),
+            counts=(1, 1, 2),
+        ),
+        operations=Choice(_named("join", "leave", "change-n_val"), counts=(0, 0, 0, 1)),
+        rounds=(5,),
+    ),
+}
