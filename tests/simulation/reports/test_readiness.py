@@ -11,7 +11,11 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions, until
 from dynamo.api.readiness import FrontEnd
+from dynamo.core.ids import Key
 from dynamo.errors import NotReady
+from tests.simulation.support.bottleneck import delay_links
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.redis_scenarios import run_command
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -68,6 +72,20 @@ def test_nodes_without_quorum_are_not_ready_until_network_partition_heals(
         assert await named(world) == ["12345"[:nodes]] * nodes
 
     in_world(1, WorldOptions(nodes=nodes, settings=SETTINGS), scenario)
+
+
+def test_all_nodes_stay_named_if_links_are_so_slow_that_only_coordinators_serve_in_time():
+    async def scenario(world):
+        await world.start_all()
+        coordinator, *_ = primaries(world.node("n1"), Key(b"redis", b"0", b"k"))
+        assert await run_command(world, coordinator, "INCR k") == 1
+        for name in world.names:
+            delay_links(world, name, 0.55)
+        await asyncio.sleep(10)
+        assert await named(world) == ["123"] * 3
+        assert await run_command(world, coordinator, "INCR k") == 2
+
+    in_world(1, WorldOptions(partitions=8, settings=SETTINGS), scenario)
 
 
 def test_rebuilding_node_fails_readiness_only_if_a_peer_has_its_data():

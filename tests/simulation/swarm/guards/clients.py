@@ -104,6 +104,8 @@ class Balancers(GuardClients):
         if stored and self.plan.trigger not in ("wipe", "certificate"):
             self._note("/ready", second, ready, stored)
         if counted & larger_side:
+            if len(counted) == 1 and second in self._slow_seconds:
+                counted |= larger_side  # only a key's coordinator is in time, so any node will do
             self._note("/ready?quorum=redis", second, for_redis, counted)
             self._note("Sentinel", second, masters if masters <= counted else set(), counted)
 

@@ -55,12 +55,13 @@ class Triggers:
         return 2 * len(self.side_of(name).intersection(self.storing)) > len(self.storing)
 
     def are_all_links_slow(self):
-        """Whether every round trip between two running nodes takes more than a second."""
+        """Whether every round trip to a running node that stores data takes more than a second."""
         link = self._world.network.link
         running = [name for name, machine in self._world.machines.items() if machine.is_serving]
         round_trips_s = [
             link(node, peer).base_s + link(peer, node).base_s
             for node, peer in combinations(running, 2)
+            if node in self.storing or peer in self.storing
         ]
         return min(round_trips_s, default=0) > 1
 
