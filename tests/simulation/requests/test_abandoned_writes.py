@@ -184,6 +184,21 @@ def test_write_that_is_abandoned_during_a_stall_spares_a_later_put(write, has_be
     assert values_after_closing_during_a_stall(write, has_begun=has_begun) == ["new"]
 
 
+@pytest.mark.parametrize(("after_s", "status"), [(0.05, 503), (0.15, 204)])
+def test_half_close_counts_as_a_close_only_just_after_a_stall(after_s, status):
+    async def scenario(node):
+        await node.write_elsewhere("PUT", b"<first>")
+        node.stall(0.8)
+        await asyncio.sleep(0.8 + after_s)
+        client = await node.connect()
+        with closing(client.writer):
+            client.writer.write(encode(*WRITES["put"]))
+            client.writer.write_eof()
+            return (await client.hear()).status
+
+    assert run(scenario) == status
+
+
 def test_pipelined_put_does_not_start_after_a_late_close():
     request = encode("GET", PATH, TEXT, "") + encode(*WRITES["put"])
     assert values_after_abandoning(request, 0.15, "PUT") == ["new"]

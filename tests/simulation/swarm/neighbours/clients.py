@@ -11,6 +11,7 @@ import re
 
 from chaos.simulation.world import until
 from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
+from dynamo.api.freezes import STALL_S
 from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from tests.simulation.support.checks import Violation
 from tests.simulation.swarm.neighbours.protocols import PROTOCOL_CLASSES, Outcome
@@ -143,11 +144,11 @@ class JobClient(_Client):
             await asyncio.sleep(0.1)
 
     def _check_rejected_half_close(self, write):
-        """Only a node that has stalled cannot tell when the input ended."""
+        """Only a node that has just stalled cannot tell when the input ended."""
         may_wait_for_memory = max(SHAPES[self._job][1]) > UNCHARGED_BYTES_MAX
         if may_wait_for_memory and self._world.loop.time() - write.sent_s > NOTICEABLE_DELAY_S:
             return
-        if self._world.machines[NODE].thawed_s < write.sent_s:
+        if self._world.machines[NODE].thawed_s + STALL_S < write.sent_s:
             self._report("half-close", write)
 
     def _draw_request(self):
