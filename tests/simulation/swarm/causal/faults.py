@@ -68,6 +68,8 @@ class Faults:
             period.began_s <= write.ended_s and write.began_s <= period.ended_s
             for period in self._slow_periods
         )
+        skews_ms = {machine.skew_ms for machine in self._world.machines.values()}
+        write.may_seem_late = self._site.globe is not None and len(skews_ms) > 1
         # An overwrite that a fault interrupts may compete by time, although few primaries have it.
         is_complete = write.is_acknowledged and not meets_onset
         write.spread_s = write.ended_s if is_complete else write.settled_s
