@@ -169,6 +169,29 @@ def test_touch_on_the_other_side_of_a_partition_applies_to_later_updates(is_cond
         assert (value.body, value.expires_at_ms) == (b"third", touched.expires_at_ms)
 
 
+@pytest.mark.parametrize("replacement", ["put", "delete"])
+def test_update_that_conflicts_with_the_replacement_of_a_touch_keeps_its_expiry(replacement):
+    @story()
+    async def _(cluster):
+        await cluster.put(FIRST, ttl_s=100, w=3)
+        view = await cluster.get()
+        split(cluster.world, cluster.nodes[2:4], Cut.REFUSE)
+        await asyncio.sleep(5)
+        await cluster.put(Value(body=b"updated"), view, keep="all", is_conditional=True)
+        await cluster.touch(1000, node=2)
+        if replacement == "put":
+            await cluster.put(Value(body=b"new"), node=2)
+        else:
+            await cluster.ask(2, "delete", None, NO_OPTIONS)
+        await cluster.world.heal_all()
+        await asyncio.sleep(30)
+        expiries_ms = {value.body: value.expires_at_ms for _, value in (await cluster.get()).values}
+        assert expiries_ms == {
+            b"updated": view.values[0][1].expires_at_ms,
+            b"new" if replacement == "put" else b"": None,
+        }
+
+
 def test_touch_that_one_update_has_replaced_still_applies_to_its_sibling():
     @story()
     async def _(cluster):

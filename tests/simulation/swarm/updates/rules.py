@@ -12,7 +12,8 @@ sibling       A key has siblings only after a merging update that raced with ano
               put or delete without a majority.
 attributes    A value has exactly the metadata, indexes and links of the puts that it reflects.
 expiry        A value expires exactly when one of those puts, or a touch, has said.
-lost touch    An acknowledged touch gives way only to a put or touch that may be ordered after it.
+lost touch    An acknowledged touch gives way only to a put or touch that may be ordered after it,
+              or is replaced by a put or delete, whose siblings then do not have its expiry.
 unavailable   A request succeeds if its node reaches most primaries. In a partition, reads, puts and
               merging updates succeed on each side that has two nodes.
 minority      An update without a merge function is not acknowledged without most primaries.
@@ -316,10 +317,20 @@ class KeyCheck:
             if not origins or len(creators) != 1:
                 continue
             for touch in self._key.writes("touch"):
-                if not self._has_found(touch, creators[0]):
+                if not self._has_found(touch, creators[0]) or self._is_replaced(touch, version):
                     continue
                 if not any(self._may_prevail(origin, touch, version) for origin in origins):
                     yield f"{version} has lost touch {touch.number}"
+
+    def _is_replaced(self, touch, version):
+        """Whether a put or delete may have replaced a touch, and have this version as a sibling."""
+        return any(
+            self._may_replace(write, touch) and self._may_conflict_with(update, write)
+            for write in self._key.writes(*OVERWRITES)
+            if write.number not in version.numbers
+            for update in self._reflected_in(version, *UPDATES)
+            if _may_follow(update, write)
+        )
 
     def _has_found(self, touch, creator):
         """Whether a touch has certainly found this write's value, or one derived from it."""
