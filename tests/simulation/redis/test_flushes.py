@@ -678,3 +678,21 @@ def test_invariants_hold_in_swarm(world, seed):
 def test_swarm_detects_planted_bug(bug, world, rules):
     with bug():
         assert any(one.rule in rules for seed in range(40) for one in world(seed).violations)
+
+
+def test_rename_that_races_with_a_flush_takes_effect_before_or_after_it():
+    async def scenario(world):
+        replies = set()
+        for delay_ms in range(-10, 20):
+            await redis(world, "n1", "SET old v")
+            flush = asyncio.create_task(after(world, max(delay_ms, 0), "n2", "FLUSHDB"))
+            replies.update(await after(world, max(-delay_ms, 0), "n1", "RENAME old new"))
+            assert await flush == ["OK"]
+            assert await redis(world, "n3", "EXISTS old", "EXISTS new") == [0, 0]
+        assert replies == {"OK", "ERR no such key"}
+
+    async def after(world, delay_ms, node, command):
+        await asyncio.sleep(delay_ms / 1000)
+        return await redis(world, node, command)
+
+    run(scenario, replace(THREE, weather=LatencyProfile(spike_share=0)))

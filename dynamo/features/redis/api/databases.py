@@ -78,7 +78,8 @@ class DatabaseService:
         self, old: Key, new: Key, timeout_s: float, memory: AnswerMemoryReservation
     ) -> None:
         """Move the content and expiry of `old` to `new`. Raises `NotPresent` for a missing key."""
-        await RenameCommand(self._operations, timeout_s, memory).run(old, new)
+        generations = self._node.view.generations
+        await RenameCommand(self._operations, generations, timeout_s, memory).run(old, new)
 
     async def scan(
         self,

@@ -12,6 +12,7 @@ from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
 from dynamo.core.datatypes.operations import READ_KEY, Delete, Operation, Outcome, ReadKey, Restore
 from dynamo.core.ids import Key
+from dynamo.core.objects.generations import GenerationRegistry
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.features.redis.api.operations import OperationRunner, combined_error_of
 from dynamo.node.extensions.transactions.attempt import Operations, Outcomes
@@ -21,8 +22,13 @@ class RenameCommand:
     """Runs one RENAME command, with one deadline for all its steps."""
 
     def __init__(
-        self, operations: OperationRunner, timeout_s: float, memory: AnswerMemoryReservation
+        self,
+        operations: OperationRunner,
+        generations: GenerationRegistry,
+        timeout_s: float,
+        memory: AnswerMemoryReservation,
     ) -> None:
+        self._generations = generations
         self._operations = operations
         self._memory = memory
         self._clock_s = asyncio.get_running_loop().time
@@ -54,8 +60,17 @@ class RenameCommand:
             return {new: [Restore(_content_to_copy(outcomes[old][0]))]}
 
         operations: Operations = {old: [ReadKey(EVERY_MEMBER), Delete()], new: []}
-        left_s = self._deadline_s - self._clock_s()
-        await self._operations.run_atomic(operations, left_s, self._memory, decide=decide)
+        while True:
+            encoded = self._generations.encode_key(old)
+            left_s = self._deadline_s - self._clock_s()
+            try:
+                await self._operations.run_atomic(operations, left_s, self._memory, decide=decide)
+                return
+            except DynamoError as error:
+                # A step that copies a flushed value cannot be retried alone, so start again.
+                if not error.definite or self._generations.is_in_current_generation(encoded):
+                    raise
+            self._memory.release()
 
     async def _apply(self, key: Key, *operations: Operation) -> Sequence[Outcome]:
         steps = [(key, operations)]
