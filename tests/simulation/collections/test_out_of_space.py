@@ -6,6 +6,8 @@ import pytest
 
 from chaos.simulation.world import WorldOptions, until, with_slow_heartbeats
 from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.storage.free_space import FreeSpaceTracker
+from tests.planted.replacing import replaced
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
@@ -55,6 +57,31 @@ def test_queue_can_be_drained_while_pushes_fail_with_oom(full, size):
             assert await say(world, "LPOP", "k") == job
             assert (await say(world, "RPUSH", "k", *["never" * size] * 9)).startswith("OOM")
         assert await say(world, "LLEN", "k") == (0 if first.startswith("OOM") else 5)
+
+
+def test_removal_does_not_share_the_refusal_of_a_commit_that_began_before_it_was_resent():
+    @story
+    async def _(world, nodes):
+        first, second, full = nodes
+        await say(world, "SADD", "k", *jobs(0, 10, 1))
+        await fill(world, [full])
+        assert await say(world, "SADD", "k", *jobs(10, 50, 1)) == 40
+        world.crash(second)
+        await until(lambda: second not in world.node(first).view.reachable, within_s=30)
+        world.machines[full].stall_s = lambda: 0.05
+        objects = world.node(full).stores.objects
+
+        def repair_first(allow_reserve):
+            def merge_and_allow(space, storage_key):
+                if space is objects.space:
+                    state = world.node(first).stores.objects.get(encode_key(KEY))
+                    objects.merge(encode_key(KEY), state, lambda _error: None)
+                allow_reserve(space, storage_key)
+
+            return merge_and_allow
+
+        with replaced(FreeSpaceTracker, "allow_reserve", repair_first):
+            assert await say(world, "SREM", "k", "0", at=first) == 1
 
 
 def test_pop_rejected_with_oom_does_not_remove_element():

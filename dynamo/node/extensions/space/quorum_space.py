@@ -8,7 +8,9 @@ element would be lost.
    the primaries for their free space before each update. An update that no quorum can store is
    refused before it has any effect. So A gets ahead only by the writes that were under way.
 2. If a removal misses its quorum for lack of space, the coordinator lets the replicas use their
-   reserved disk space for that key, and resends the removal. So B and C catch up with A.
+   reserved disk space for that key, and resends the removal. So B and C catch up with A. A replica
+   first finishes its pending commit of the key, which may already contain the removal but cannot
+   use the reserve. Otherwise the resent removal would be refused together with that commit.
 
 A sloppy update is not checked if a stand-in may store it. The exception is a cluster whose quorums
 count machines, and whose stand-ins all share a machine with a primary. They probably share its disk
@@ -35,8 +37,8 @@ from dynamo.node.extensions.space.replica_survey import eviction_policy_of
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.requests.writes.write_failures import no_space_message
-from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.space import AllowDiskReserve, ReadSpace, SpaceForKey
+from dynamo.rpc.server import Respond
 from dynamo.storage.objects import ObjectStore
 
 ASK_S_MAX: Final = 0.5
@@ -71,7 +73,7 @@ class QuorumDiskSpaceChecker(Part):
     def handlers(self) -> Handlers:
         return {
             ReadSpace: immediate_handler(self._measure),
-            AllowDiskReserve: immediate_handler(self._open),
+            AllowDiskReserve: lambda request, incoming: self._open(request, incoming.respond),
         }
 
     def has_eviction(self, key: bytes) -> bool:
@@ -126,21 +128,17 @@ class QuorumDiskSpaceChecker(Part):
 
     async def allow_disk_reserves(self, key: bytes) -> None:
         """Let the key's primaries use their reserved disk space for the removal that follows."""
-        self._open(request := AllowDiskReserve(key))
-        await self._ask_others(request, self._view.primaries(key))
+        view = self._view
+        nodes = sorted({view.me, *view.reachable.intersection(view.primaries(key))})
+        await call_all(self._send, dict.fromkeys(nodes, AllowDiskReserve(key)), ASK_S_MAX)
 
     async def _read_spaces(
         self, request: ReadSpace, nodes: Iterable[NodeId]
     ) -> dict[NodeId, SpaceForKey]:
-        replies = await self._ask_others(request, nodes)
-        return {node: reply for node, reply in replies.items() if isinstance(reply, SpaceForKey)}
-
-    async def _ask_others(
-        self, request: ReadSpace | AllowDiskReserve, nodes: Iterable[NodeId]
-    ) -> Mapping[NodeId, object]:
         view = self._view
         requests = {node: request for node in nodes if node != view.me and node in view.reachable}
-        return await call_all(self._send, requests, ASK_S_MAX)
+        replies = await call_all(self._send, requests, ASK_S_MAX)
+        return {node: reply for node, reply in replies.items() if isinstance(reply, SpaceForKey)}
 
     def _refusal(
         self,
@@ -185,7 +183,10 @@ class QuorumDiskSpaceChecker(Part):
             held_bytes, None if is_freeing else free_bytes, spare_bytes, space.is_below_target
         )
 
-    def _open(self, request: AllowDiskReserve) -> Done:
+    def _open(self, request: AllowDiskReserve, respond: Respond) -> None:
         check_encoded_key(request.key)
         self._space.allow_reserve(*self._objects.storage_keys_of([request.key]))
-        return DONE
+        if self._objects.has_free_space:
+            respond(DONE)
+        else:
+            self._objects.call_when_durable(request.key, lambda _error: respond(DONE))
