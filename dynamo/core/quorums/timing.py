@@ -66,6 +66,12 @@ NEW_TERM_SILENCE: Final = 2.5
 A new term makes the old coordinator's writes in flight fail, so brief stalls are tolerated.
 """
 
+CONFIRMING_SILENCE: Final = 0.5
+"""Replaces `NEW_TERM_SILENCE` for a request that had waited that long before it was forwarded.
+
+Otherwise each node on the request's way would wait for the same coordinator in turn.
+"""
+
 RESERVED_DELAYS: Final = 3
 """The hedge delays that a request keeps in reserve, to finish on stand-ins before its deadline."""
 

@@ -529,3 +529,21 @@ def test_read_fails_on_full_disks_if_former_primary_holds_an_unseen_write(is_hin
             await await_commit(partial(stores.objects.merge, key, unseen))
         with pytest.raises(OutOfSpace):
             await read(world, first, KEY)
+
+
+@pytest.mark.parametrize("entry", ["last primary", "other node"])
+def test_read_in_flight_at_a_failed_coordinator_waits_for_its_silence_only_once(entry):
+    @story(FIVE)
+    async def _(world, first, _second, third, other, _last):
+        node = third if entry == "last primary" else other
+        await write(world, node, KEY, b"v")
+        await asyncio.sleep(0.1)
+        forwards = world.sum_counters()["coord_redirs"]
+        began_s = world.loop.time()
+        reading = asyncio.create_task(read(world, node, KEY))
+        await until(
+            lambda: world.sum_counters()["coord_redirs"] > forwards, within_s=1, every_s=0.0001
+        )
+        world.crash(first, silent=True)
+        assert bodies(await reading) == [b"v"]
+        assert world.loop.time() - began_s < 0.45

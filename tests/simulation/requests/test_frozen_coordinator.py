@@ -109,7 +109,8 @@ def test_stale_update_is_neither_grouped_with_a_fresh_one_nor_forwarded_further(
 
     async def delete(node, sent_s):
         request = node.coordinator.update(key, Update((Delete(),)), *quorums, RequestScope(4))
-        request.forwarded = ForwardingPeer("n9", Mock(epoch=node.view.ring.epoch), sent_s)
+        message = Mock(epoch=node.view.ring.epoch, waited_ms=0)
+        request.forwarded = ForwardingPeer("n9", message, sent_s)
         await request
 
     async def run_both(node):

@@ -14,7 +14,13 @@ from typing import Final
 from dynamo.core.cluster.preference_list import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
-from dynamo.core.quorums.timing import PROBE_FRACTION, TIMER_SLACK_S, early_bypass_s
+from dynamo.core.quorums.timing import (
+    CONFIRMING_SILENCE,
+    NEW_TERM_SILENCE,
+    PROBE_FRACTION,
+    TIMER_SLACK_S,
+    early_bypass_s,
+)
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
@@ -83,6 +89,8 @@ class _Selection:
         selector.ctx.deadlines.add(self, self._request.deadline_s)
         selector.detector.watch(self._check, self._waiting_since_s(self._nodes[0]))
         selector.prober.subscribe(self._nodes[0], self._began_s - FRESH_S, self._on_probed)
+        if self._has_sender_awaited_silence():  # only an unanswered ping confirms the silence
+            selector.detector.probers.pings.probe(self._nodes[0])
 
     def expire(self) -> None:
         """Return the write to the forwarder, which reports the timeout without sending it."""
@@ -131,9 +139,16 @@ class _Selection:
         if not is_primary and (quorum.pw or not quorum.sloppy):
             return False
         delays = request.steps.silence_before_takeover(request, is_primary=is_primary)
+        if self._has_sender_awaited_silence():
+            delays = min(delays, CONFIRMING_SILENCE)
         if delays and not self._selector.detector.are_silent(stragglers, delays):
             return False
         return is_primary or not self._awaits_primaries(stragglers)
+
+    def _has_sender_awaited_silence(self) -> bool:
+        sender = self._request.forwarded
+        silence_s = NEW_TERM_SILENCE * self._selector.detector.delay_s
+        return sender is not None and sender.message.waited_ms >= 1000 * silence_s
 
     def _awaits_primaries(self, stragglers: list[NodeId]) -> bool:
         """Whether the majority rule keeps this node from coordinating without a copy of the key.
