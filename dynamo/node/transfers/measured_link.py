@@ -4,6 +4,9 @@ The time that a call takes says little about the link, because it includes the p
 data is in flight, the link is therefore pinged on the same connection. A ping waits behind the data
 in both directions, but not for the disk. Its delay is what a heartbeat or a client's request would
 suffer, and the window keeps that delay near its target.
+
+A ping's reply also proves that the requests ahead of it have crossed the link. They then leave the
+window, unless a large reply is expected, so the link does not idle while the peer's disk works.
 """
 
 import asyncio
@@ -127,6 +130,9 @@ class MeasuredLink:
         self._flight_count = 0
         self._is_pinging = False
         self._unanswered_pings_s: list[float] = []
+        self._ping_count = 0
+        # The flights that occupy the window, each with the first ping that can release it.
+        self._occupying: dict[object, tuple[MessageInFlight, float]] = {}
         self._ended_pings = deque[tuple[float, float]](maxlen=_PINGS_KEPT)  # end and duration
         self._carried_bytes = self._busy_s = 0.0
         self._full_bytes_per_s = 0
@@ -189,8 +195,8 @@ class MeasuredLink:
     ) -> R:
         """Send a request whole in this event loop iteration, and wait for the reply.
 
-        `size_bytes` is the expected size of both together. It occupies the window until the call
-        has ended, even if the caller is cancelled.
+        `size_bytes` is the expected size of both together. It occupies the window until it has
+        crossed the link or the call has ended, even if the caller is cancelled.
 
         Raises:
             DynamoError: there was no reply in time, or the reply was an error.
@@ -202,8 +208,11 @@ class MeasuredLink:
             self._ping()  # ahead of the data, to find the latency of the idle link
         ended: asyncio.Future[R | DynamoError] = self._loop.create_future()
         request_bytes = payload_bytes(request)
+        awaits_data = size_bytes > request_bytes
+        self._occupying[ended] = flight, math.inf if awaits_data else self._ping_count + 1
 
         def on_reply(_node: NodeId, reply: R | DynamoError) -> None:
+            self._release_window(ended)
             self._on_flight_ended(flight, sent_s, request_bytes, reply)
             if not ended.done():
                 ended.set_result(reply)
@@ -215,6 +224,11 @@ class MeasuredLink:
             raise PeerLost(f"{self.node} did not reply in time")
         return reply
 
+    def _release_window(self, call: object) -> None:
+        if call in self._occupying:
+            flight, _ = self._occupying.pop(call)
+            self.window.on_ended(flight)
+
     def _on_flight_ended(
         self,
         flight: MessageInFlight,
@@ -223,7 +237,6 @@ class MeasuredLink:
         reply: Reply | DynamoError,
     ) -> None:
         self._flight_count -= 1
-        self.window.on_ended(flight)
         round_trip_s = self._longest_ping_since(sent_s)
         delay_s = self.window.delay_s(round_trip_s)
         if isinstance(reply, PeerError):
@@ -266,16 +279,23 @@ class MeasuredLink:
         self._carried_bytes *= _SPEED_DECAY
         now_s = self._loop.time()
         self._unanswered_pings_s.append(now_s)
-        self._send(self.node, Heartbeat(), PING_TIMEOUT_S, partial(self._on_ping_ended, now_s))
+        self._ping_count += 1
+        on_reply = partial(self._on_ping_ended, self._ping_count, now_s)
+        self._send(self.node, Heartbeat(), PING_TIMEOUT_S, on_reply)
         self._loop.call_later(PING_INTERVAL_S, self._ping)
 
-    def _on_ping_ended(self, sent_s: float, _node: NodeId, reply: Reply | DynamoError) -> None:
+    def _on_ping_ended(
+        self, number: int, sent_s: float, _node: NodeId, reply: Reply | DynamoError
+    ) -> None:
         now_s = self._loop.time()
         self._unanswered_pings_s.remove(sent_s)
         self._ended_pings.append((now_s, now_s - sent_s))
         if isinstance(reply, Reply):
             idle_s_max = max(IDLE_ROUND_TRIP_S_MAX, self._usual_round_trip_s())
             self.window.on_ping(min(now_s - sent_s, idle_s_max))
+            for call, (_, first_ping) in list(self._occupying.items()):
+                if first_ping <= number:
+                    self._release_window(call)
 
     def _longest_ping_since(self, since_s: float) -> float:
         """The longest time that a ping has waited, of those in flight at or after `since_s`."""

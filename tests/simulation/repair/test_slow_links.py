@@ -108,6 +108,26 @@ def test_early_delivery_brings_a_large_hint():
     with_repairs("handoff", scenario)
 
 
+def test_link_does_not_idle_while_the_disk_of_a_distant_target_commits():
+    count, value_bytes = 60, 6000
+
+    async def scenario(world):
+        await stop(world, "n3")
+        keys = [key_of(f"k{number}") for number in range(count)]
+        for key in keys:
+            await put(world, "n1", key, "v", W2, bytes_min=value_bytes)
+        world.switch_repairs(ONLY["nothing"])
+        delay_links(world, "n3", 0.2)
+        bottleneck = await start_behind_bottleneck(world, "n3")
+        world.machines["n3"].stall_s = lambda: 0.4
+        world.switch_repairs({"hinted_handoff": True})
+        began_s = world.loop.time()
+        await until(lambda: all(has(world, "n3", key) for key in keys), within_s=100)
+        assert world.loop.time() - began_s < 3 * count * value_bytes / bottleneck.bytes_per_s
+
+    with_repairs("handoff", scenario)
+
+
 def test_hint_that_is_overwritten_constantly_does_not_starve_an_older_one():
     busy_key = key_of("busy")
 
