@@ -123,3 +123,7 @@ def abandoned_overwrite_carries_on():
         replaced(put.PutSteps, "mark_if_abandoned", _returning(None)),
     ):
         yield
+
+
+def slowly_forwarded_overwrite_is_not_marked():
+    return replaced(put, "FORWARDED_S_MAX", lambda _: HOUR_MS / 1000)

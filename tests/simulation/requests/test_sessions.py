@@ -10,15 +10,19 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, Update
-from dynamo.core.ids import Key
+from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded
+from dynamo.node.peers.inbound import InboundRequestGate
 from dynamo.node.requests.scope import RequestScope
+from dynamo.rpc.messages.replicas import FindCopies, ReplicaGet
 from dynamo.settings.schema import ClusterConfig
 from tests.benchmarks.sessions import visit
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import split
+from tests.simulation.support.streams import hold
 
 pytestmark = pytest.mark.simulation
 
@@ -159,3 +163,28 @@ def test_session_read_uses_the_late_replies_of_slow_primaries():
         assert await shown(world, others[0], token) == [b"mine"]
 
     in_world(1, WorldOptions(nodes=5, partitions=8), scenario)
+
+
+def test_session_read_uses_a_reply_while_another_primary_is_silent(monkeypatch):
+    handle = InboundRequestGate.handle
+
+    def ignore_reads_at_n2(gate, request, *arguments, **options):
+        if gate._me != "n2" or not isinstance(request, FindCopies | ReplicaGet):
+            handle(gate, request, *arguments, **options)
+
+    monkeypatch.setattr(InboundRequestGate, "handle", ignore_reads_at_n2)
+
+    async def scenario(world):
+        await world.start_all()
+        split(world, ["n2"], ["n1", "n3"])
+        token = await put(world, "n2", b"mine")
+        await world.heal_all()
+        began_s = world.loop.time()
+        reading = asyncio.create_task(shown(world, "n1", token))
+        await asyncio.sleep(0.7)
+        await hold(world, ["n1"], [KEY], world.node("n2").stores.objects.get(encode_key(KEY)))
+        assert await reading == [b"mine"]
+        # The search after the first timeout finds the write, and must not wait for another.
+        assert world.loop.time() - began_s < 2 * UNREPAIRED.settings.replica_timeout_s
+
+    in_world(1, UNREPAIRED, scenario)
