@@ -2,6 +2,7 @@
 
 import asyncio
 
+from chaos.simulation.world import until
 from dynamo.errors import DynamoError
 
 TRIES_MAX = 10
@@ -25,4 +26,15 @@ def count_primaries(world, key):
     """A key's `n_val`, or the number of members if fewer are left."""
     return min(
         next(world.running_nodes()).properties.properties_of(key[:2]).n_val, len(world.names)
+    )
+
+
+async def wait_for_recovery(world):
+    """Wait until the cluster is healthy, and all hints have been delivered."""
+    await world.restart_exited_nodes()
+    await world.wait_until_healthy()
+    await until(
+        lambda: not any(node.stores.hints.hint_count for node in world.running_nodes()),
+        within_s=300,
+        every_s=0.5,
     )

@@ -1,13 +1,22 @@
 """The named selections of parts, which `--only NAME` runs."""
 
 import importlib
+from dataclasses import replace
 from pathlib import Path
 
+from tests.simulation.swarm.causal import profile as causal
+from tests.simulation.swarm.engine.part import OneOf
 from tests.simulation.swarm.engine.plan import Choice, Profile
 from tests.simulation.swarm.engine.workload import Workload
+from tests.simulation.swarm.grace import profile as grace
+from tests.simulation.swarm.late import profile as late
+from tests.simulation.swarm.machines import profile as machines
+from tests.simulation.swarm.onset import profile as onset
 from tests.simulation.swarm.parts.configurations import CONFIGURATIONS
 from tests.simulation.swarm.parts.faults import FAULTS
 from tests.simulation.swarm.parts.operations import OPERATIONS
+from tests.simulation.swarm.retries import profile as retries
+from tests.simulation.swarm.updates import profile as updates
 
 
 def _find_workloads():
@@ -27,7 +36,7 @@ WORKLOADS = _find_workloads()
 MIXED = Profile(
     configurations=Choice(CONFIGURATIONS, counts=(0, 1, 1, 2, 2, 3)),
     workloads=Choice(WORKLOADS, counts=(1, 2, 2, 3)),
-    faults=Choice(FAULTS, counts=(0, 1, 1, 1, 1, 2)),
+    faults=Choice(FAULTS, counts=(0, 1, 1, 1, 2, 2)),
     operations=Choice(OPERATIONS, counts=(0, 0, 0, 1, 1, 2)),
 )
 """Crosses every part with every other."""
@@ -42,6 +51,14 @@ def _named(*names):
 
 PROFILES = {
     "mixed": MIXED,
+    "brief": replace(MIXED, workloads=Choice(WORKLOADS), faults=Choice(FAULTS), rounds=(1,)),
+    "causal": causal.PROFILE,
+    "grace": grace.PROFILE,
+    "late": late.PROFILE,
+    "machines": machines.PROFILE,
+    "onset": onset.PROFILE,
+    "retries": retries.PROFILE,
+    "updates": updates.PROFILE,
     "serializable": Profile(
         configurations=Choice(_named("mixed-n_val", "slow-links", "skewed-clocks"), (0, 0, 1)),
         workloads=Choice(
@@ -49,7 +66,7 @@ PROFILES = {
         ),
         faults=Choice(
             tuple(
-                fault.using(durations_s=(0.3, 1.5, 4.0))
+                fault.using(duration_s=OneOf(0.3, 1.5, 4.0))
                 for fault in FAULTS
                 if fault.name != "region-outage"
             ),

@@ -24,8 +24,6 @@ from tests.simulation.swarm.actors import trial as of_actors
 from tests.simulation.swarm.actors.dots import DotChecker
 from tests.simulation.swarm.bottlenecks import trial as of_bottlenecks
 from tests.simulation.swarm.bottlenecks.plans import draw as draw_bottlenecks
-from tests.simulation.swarm.causal import trial as of_causal
-from tests.simulation.swarm.causal.plans import draw as draw_causal
 from tests.simulation.swarm.cluster import trial as of_cluster
 from tests.simulation.swarm.cluster.plans import (
     NAMED_SEEDS,
@@ -41,39 +39,27 @@ from tests.simulation.swarm.conditions import trial as of_conditions
 from tests.simulation.swarm.engine import coverage, trial
 from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.features.table import FEATURES
-from tests.simulation.swarm.grace import trial as of_grace
-from tests.simulation.swarm.grace.plans import draw as draw_grace
 from tests.simulation.swarm.guards import trial as of_guards
 from tests.simulation.swarm.guards.plans import draw as draw_guards
 from tests.simulation.swarm.healing import trial as of_healing
 from tests.simulation.swarm.healing.plans import draw as draw_healing
-from tests.simulation.swarm.late import trial as of_late
-from tests.simulation.swarm.late.plans import draw as draw_late
-from tests.simulation.swarm.machines import trial as of_machines
-from tests.simulation.swarm.machines.plans import draw as draw_machines
 from tests.simulation.swarm.neighbours import trial as of_neighbours
 from tests.simulation.swarm.neighbours.plans import draw as draw_neighbours
 from tests.simulation.swarm.object_transactions import trial as of_object_transactions
 from tests.simulation.swarm.object_transactions.plans import draw as draw_object_transactions
-from tests.simulation.swarm.onset import trial as of_onset
-from tests.simulation.swarm.onset.plans import draw as draw_onset
 from tests.simulation.swarm.ordering import trial as of_ordering
 from tests.simulation.swarm.ordering.plans import draw as draw_ordering
 from tests.simulation.swarm.outages import trial as of_outages
 from tests.simulation.swarm.outages.plans import draw as draw_outages
 from tests.simulation.swarm.profiles import PARTS, PROFILES
 from tests.simulation.swarm.regions import trial as of_regions
-from tests.simulation.swarm.retries import trial as of_retries
-from tests.simulation.swarm.retries.plans import draw as draw_retries
 from tests.simulation.swarm.transactions import trial as of_transactions
 from tests.simulation.swarm.transactions.plans import draw as draw_transactions
-from tests.simulation.swarm.updates import trial as of_updates
-from tests.simulation.swarm.updates.plans import draw as draw_updates
 from tests.simulation.swarm.watches import trial as of_watches
 from tests.simulation.swarm.watches.plans import draw as draw_watches
 
 ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
-RETRIES, ACTORS, LATE, OUTAGES = "retries", "actors", "late", "outages"
+RETRIES, ACTORS, OUTAGES = "retries", "actors", "outages"
 WINNERS = "winners"
 MACHINES = "machines"
 NEIGHBOURS = "neighbours"
@@ -113,17 +99,10 @@ MODELS = {
     OBJECT_TRANSACTIONS: (draw_object_transactions, of_object_transactions.run_plan, True),
     GUARDS: (draw_guards, of_guards.run_plan, True),
     WINNERS: (slow_races.draw, slow_races.run_plan, False),
-    MACHINES: (draw_machines, of_machines.run_plan, False),
     NEIGHBOURS: (draw_neighbours, of_neighbours.run_plan, False),
     HEALING: (draw_healing, of_healing.run_plan, False),
     BOTTLENECKS: (draw_bottlenecks, of_bottlenecks.run_plan, False),
     WATCHES: (draw_watches, of_watches.run_plan, False),
-    CAUSAL: (draw_causal, of_causal.run_plan, False),
-    UPDATES: (draw_updates, of_updates.run_plan, False),
-    LATE: (draw_late, of_late.run_plan, False),
-    ONSET: (draw_onset, of_onset.run_plan, False),
-    GRACE: (draw_grace, of_grace.run_plan, False),
-    RETRIES: (draw_retries, of_retries.run_plan, False),
     ACTORS: (of_actors.draw, of_actors.run_plan, False),
 }
 """The simulations that have their own plans and trials."""

@@ -1,6 +1,7 @@
 """Seeds of each profile keep all invariants, and the mixed profile crosses every pair of parts."""
 
 import sys
+from zlib import crc32
 
 import pytest
 
@@ -19,11 +20,12 @@ FRESH_CPU_S = 300.0
 @pytest.mark.slow
 def test_every_pair_of_parts_meets_unless_a_conflict_is_declared():
     missing = coverage.possible_pairs(PARTS)
-    for seed in range(PLANS_MAX):
-        missing -= MIXED.draw(seed).pairs
-        if not missing:
-            return
-    pytest.fail(f"no plan has these pairs: {sorted(missing)}")
+    for name in sorted(part.name for part in PARTS):
+        # Two rare faults seldom meet by chance, so one of them is put into every plan.
+        plans = map(MIXED.including([name]).draw, range(PLANS_MAX))
+        while any(name in pair for pair in missing) and (plan := next(plans, None)):
+            missing -= plan.pairs
+    assert not missing
 
 
 def test_names_are_unique_and_refer_to_parts():
@@ -34,10 +36,18 @@ def test_names_are_unique_and_refer_to_parts():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("offset", "name"), list(enumerate(part.name for part in WORKLOADS)))
-def test_workload_keeps_its_invariants_among_other_parts(offset, name):
-    result = run(SEARCH.seed + offset, only="mixed", parts=(name,))
+@pytest.mark.parametrize("name", [part.name for part in WORKLOADS])
+def test_workload_keeps_its_invariants_during_a_fault(name):
+    result = run(SEARCH.seed + crc32(name.encode()) % 1000, only="brief", parts=(name,))
     assert not result.violations, str(result)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("offset", [0, 1, 2])
+def test_mixed_seed_keeps_all_invariants(offset):
+    result = run(SEARCH.seed + offset, only="mixed")
+    assert not result.violations, str(result)
+    assert result.met
 
 
 @pytest.mark.thorough

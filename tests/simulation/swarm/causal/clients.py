@@ -8,8 +8,34 @@ from uuid import UUID
 from chaos.simulation.world import EPOCH_MS
 from tests.simulation.support.checks import Outcome
 from tests.simulation.swarm.causal.history import Read, Write
-from tests.simulation.swarm.causal.site import BUCKET_PATH
 from tests.simulation.swarm.conditions.http_ports import Reply
+
+BUCKET = "causal"
+BUCKET_PATH = f"/buckets/{BUCKET}"
+
+OVERWRITING_MIXES = (
+    "overwrite",
+    "overwrite read",
+    "overwrite overwrite delete read",
+    "overwrite expiring_overwrite read",
+    "delete",
+)
+MIXES = (
+    *OVERWRITING_MIXES,
+    "update",
+    "update stale_update",
+    "update update remove stale_remove",
+    "update update overwrite",
+    "update update delete",
+    "overwrite overwrite remove",
+    "overwrite update expiring_update",
+    "update update expiring_overwrite touch",
+    "create",
+    "swap swap create delete_if_match",
+    "swap overwrite update",
+    "update replace_any update_any",
+)
+"""The steps that the clients of one key draw from. They are methods of `Client`."""
 
 TTL_S = 1
 LONG_TTL_S = 3600
@@ -25,19 +51,19 @@ class Client:
     """One sequential client of one key. Each step of a mix is a public method.
 
     Args:
-        site: the `Site` whose nodes it uses.
-        regions: those that it sends requests to.
+        workload: the `DefaultPolicy` that it belongs to.
+        regions: the clusters that it sends requests to.
     """
 
-    def __init__(self, site, plan, key, rng, regions):
-        self._site = site
-        self._plan = plan
+    def __init__(self, workload, key, rng, regions):
+        self._workload = workload
+        self._site = workload.site
         self._key = key
         self._rng = rng
         self._regions = regions
-        self._query = rng.choice(plan.quorums)
-        self._session = "new" if rng.random() < plan.session_share else None
-        self._retries = rng.random() < plan.retry_share
+        self._query = rng.choice(workload.quorums)
+        self._session = "new" if rng.random() < workload.session_share else None
+        self._retries = rng.random() < workload.retry_share
 
     async def overwrite(self):
         await self._put("overwrite", ttl_s=self._rng.choice((None, None, LONG_TTL_S)))
@@ -90,11 +116,11 @@ class Client:
     async def touch(self):
         self._key.is_touched = True
         path = f"{self._path}/touch?ttl_s={LONG_TTL_S}"
-        await self._site.ask(self._site.choose_node(self._rng, self._regions), "POST", path)
+        await self._workload.ask(self._workload.choose_node(self._rng, self._regions), "POST", path)
 
     async def read(self, route=None):
         """Returns None if the read has failed."""
-        route = route or self._rng.choice(self._plan.routes)
+        route = route or self._rng.choice(self._workload.routes)
         query = "r=1" if "r=1" in self._query else ""
         read = Read(step="read", how=f"{route} {query}", began_s=self._site.now_s())
         if route == "bulk":
@@ -119,9 +145,9 @@ class Client:
         return f"{BUCKET_PATH}/keys/{self._key.name}"
 
     async def _put(self, step, seen=None, context=None, *, ttl_s=None, condition=None):
-        write, route = self._begin(step, self._site.new_value(), seen, condition)
+        write, route = self._begin(step, self._workload.new_number(), seen, condition)
         write.expires = ttl_s == TTL_S
-        is_long = self._rng.random() < self._plan.long_type_share
+        is_long = self._rng.random() < self._workload.long_type_share
         write.how += f"{' long type' * is_long}{f' ttl_s={ttl_s}' * bool(ttl_s)}"
         text = f"<{write.value}>"
         content_type = LONG_TYPE if is_long else "text/plain"
@@ -156,11 +182,11 @@ class Client:
 
     def _query_with(self, condition):
         """Most conditions are sloppy, because only those can have a winner on each side."""
-        is_sloppy = condition and (self._plan.has_regions or self._rng.random() < 0.7)
+        is_sloppy = condition and (self._site.regions or self._rng.random() < 0.7)
         return f"{self._query}&sloppy_condition=true" if is_sloppy else self._query
 
     def _begin(self, step, value, seen, condition):
-        route = "plain" if condition else self._rng.choice(self._plan.routes)
+        route = "plain" if condition else self._rng.choice(self._workload.routes)
         write = Write(
             step=step,
             how=f"{route} {self._query}{' session' * bool(self._session)}",
@@ -217,9 +243,9 @@ class Client:
         return reply
 
     async def _attempt(self, request, method, path, headers, body):
-        node = self._site.choose_node(self._rng, self._regions)
+        node = self._workload.choose_node(self._rng, self._regions)
         request.nodes.append(node)
-        return await self._site.ask(node, method, path, headers, body.encode())
+        return await self._workload.ask(node, method, path, headers, body.encode())
 
 
 def record_reply(read, reply, *, is_json):

@@ -84,7 +84,7 @@ class Write(Request):
     expires: bool = False
     may_bypass: bool = False
     may_seem_late: bool = False
-    side: tuple[int, bool] | None = None
+    side: tuple[float, bool] | None = None
     spread_s: float = math.inf
     settled_s: float = math.inf
 

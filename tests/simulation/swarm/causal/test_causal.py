@@ -5,30 +5,41 @@ from dataclasses import replace
 import pytest
 
 from tests.planted import causal_bugs as bugs
-from tests.search import SEARCH, sized
-from tests.simulation.swarm.causal.plans import (
-    EVENTS,
-    FAULTS,
-    MIXES,
-    CausalPlan,
-    Round,
-    draw,
-)
-from tests.simulation.swarm.causal.trial import run_plan
+from tests.search import SEARCH
+from tests.simulation.swarm.causal.clients import MIXES
+from tests.simulation.swarm.causal.faults import FAULTS
+from tests.simulation.swarm.causal.profile import QUORUMS, ROUTES, DefaultPolicy
+from tests.simulation.swarm.engine.plan import Round, plan_of
+from tests.simulation.swarm.engine.trial import run_plan
+from tests.simulation.swarm.parts.configurations import Regions
+from tests.simulation.swarm.parts.operations import Join, Upgrade
 
 pytestmark = pytest.mark.simulation
 
-HEALTHY = CausalPlan(nodes=3, keys=20)
-SLOW_LINKS = CausalPlan(rounds=(Round("slow_links"),), quorums=("", "w=1&dw=1"))
-PARTITION = CausalPlan(rounds=(Round("split"),), keys=40)
-REGIONS = CausalPlan(nodes=3, rounds=(Round("region_cut"),), keys=20, has_regions=True)
+USUAL = DefaultPolicy.using(
+    mixes=MIXES,
+    quorums=QUORUMS,
+    routes=ROUTES,
+    n_val=3,
+    skew_ms=1500,
+    session_share=0.2,
+    retry_share=0.2,
+    long_type_share=0.2,
+)
+HEALTHY = plan_of(USUAL.using(keys=20), nodes=3)
+SLOW_LINKS = plan_of(USUAL.using(quorums=("", "w=1&dw=1")), FAULTS["slow_links"])
+PARTITION = plan_of(USUAL.using(keys=40), FAULTS["split"])
+REGIONS = plan_of(USUAL.using(keys=20), FAULTS["region_cut"], nodes=3, configurations=(Regions,))
 
 PLANS = {
     "slow links": SLOW_LINKS,
     "partition": PARTITION,
     "regions": REGIONS,
-    "upgrade and join": CausalPlan(
-        nodes=3, rounds=(Round("kill", "upgrade"), Round("pause", "join")), keys=30
+    "upgrade and join": plan_of(
+        USUAL.using(keys=30),
+        Round((FAULTS["kill"],), (Upgrade,)),
+        Round((FAULTS["pause"],), (Join,)),
+        nodes=3,
     ),
 }
 
@@ -62,27 +73,12 @@ def test_default_policy_keeps_every_write(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("offset", range(sized(1, thorough=40)))
-def test_default_policy_keeps_every_write_in_a_random_plan(offset):
-    seed = SEARCH.seed + offset
-    result = run_plan(seed, draw(seed))
-    assert not result.violations, str(result)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "plan", "mix", "rule"), DETECTIONS, ids=[row[0].__name__ for row in DETECTIONS]
 )
 def test_planted_bug_is_detected(bug, plan, mix, rule):
-    plan = replace(plan, mixes=(mix,), session_share=0, retry_share=0)
+    workload = plan.workloads[0].using(mixes=(mix,), session_share=0, retry_share=0)
+    plan = replace(plan, workloads=(workload,))
     with bug():
         results = (run_plan(seed, plan) for seed in range(SEEDS_MAX))
         assert any(found.rule == rule for result in results for found in result.violations)
-
-
-def test_seeds_cover_every_fault_event_and_mix():
-    plans = [draw(seed) for seed in range(200)]
-    rounds = [planned for plan in plans for planned in plan.rounds]
-    assert {planned.fault for planned in rounds} == {*FAULTS}
-    assert {planned.event for planned in rounds} == {None, *EVENTS}
-    assert {mix for plan in plans for mix in plan.mixes} == {*MIXES}

@@ -10,13 +10,13 @@ from dynamo.core.ids import Key
 from dynamo.node.requests.writes.overwriter import Overwriter
 from tests.planted import causal_bugs as bugs
 from tests.planted.replacing import replaced
+from tests.simulation.support.calm import wait_for_recovery
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.one_object import split
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.causal.clients import record_reply
 from tests.simulation.swarm.causal.history import Read
 from tests.simulation.swarm.conditions.http_ports import HttpPorts, path_of
-from tests.simulation.swarm.onset.trial import wait_for_recovery
 
 pytestmark = pytest.mark.simulation
 

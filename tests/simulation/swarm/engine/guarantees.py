@@ -31,7 +31,7 @@ class Needs(enum.Enum):
 
     MAJORITY = "a majority of each key's primaries"
     ANY_NODES = "a quorum of any nodes"
-    ONE_PRIMARY = "a quorum of any nodes, including a primary"
+    ALL_BUT_ONE = "all nodes, or all but one if a quorum can spare it"
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -43,6 +43,7 @@ class Request:
         timeout_s: how long the node may work on it.
         steps: how many requests it consists of, if it is a pipeline.
         replica_sets: the primaries of its keys. A key that is moving has several sets.
+        spare: how many replicas the quorum of its bucket's `n_val` can do without.
         failure: why it was not served; empty if it was.
     """
 
@@ -56,6 +57,7 @@ class Request:
     began_s: float = 0.0
     ended_s: float = math.inf
     replica_sets: set[frozenset[str]] = field(default_factory=set)
+    spare: float = math.inf
     is_moving: bool = False
     failure: str = ""
 
@@ -100,6 +102,9 @@ class GuaranteeTable:
             n = node.view.properties.properties_of(key[:2]).n_val
             preference = node.view.preference_list(encode_key(key), n)
             request.replica_sets.update(map(frozenset, preference.replica_sets))
+            if len(preference.primaries) == n:  # a higher `n_val` applies before its move begins
+                request.replica_sets.add(frozenset(preference.primaries))
+            request.spare = min(request.spare, (n - 1) // 2)
             request.is_moving |= len(preference.replica_sets) > 1
 
     def _exemption(self, request, faults):
@@ -132,12 +137,14 @@ class GuaranteeTable:
         staying = [node for node in site.world.names if node not in site.leaving]
         for replicas in request.replica_sets:
             candidates = replicas if request.needs is Needs.MAJORITY else staying
-            size = len(replicas) // 2 + 1
+            size = max(len(replicas) // 2 + 1, len(replicas) - request.spare)
+            if request.needs is Needs.ALL_BUT_ONE:
+                candidates = site.world.names
+                size = len(candidates) - min(len(replicas) - size, 1)
             machine_count = min(size, len(set(map(site.machine_of, staying))))
             if not any(
                 self._are_connected({request.node, *quorum}, faults)
                 and len(set(map(site.machine_of, quorum))) >= machine_count
-                and (request.needs is Needs.ANY_NODES or not replicas.isdisjoint(quorum))
                 for quorum in combinations(sorted(candidates), size)
             ):
                 return False

@@ -5,7 +5,18 @@ other, unless one of the two declares a conflict.
 """
 
 from contextlib import nullcontext
+from dataclasses import replace
 from types import MappingProxyType
+
+
+class OneOf:
+    """A class attribute of a part, for which each instance draws one of these values."""
+
+    def __init__(self, *values):
+        self.values = values
+
+    def __repr__(self):
+        return f"OneOf{self.values}"
 
 
 class Part:
@@ -18,6 +29,7 @@ class Part:
         conflicts: maps the name of each part that cannot run with this one to the reason.
         excused: the errors that nodes may log because of this part.
         loses_data: whether the part destroys a node's disk.
+        cluster_settings, node_settings: the settings that it changes.
     """
 
     name = ""
@@ -26,22 +38,22 @@ class Part:
     conflicts = MappingProxyType({})
     excused = frozenset()
     loses_data = False
-    overrides = MappingProxyType({})
+    cluster_settings = MappingProxyType({})
+    node_settings = MappingProxyType({})
 
     def __init__(self, site):
         self.site = site
         self.rng = site.new_rng(self.name)
+        for attribute in dir(type(self)):
+            if isinstance(choices := getattr(type(self), attribute), OneOf):
+                setattr(self, attribute, self.rng.choice(choices.values))
 
     @classmethod
     def using(cls, **attributes):
         """The same part with other class attributes, for a profile or a regression test."""
         unknown = [name for name in attributes if not hasattr(cls, name)]
         assert not unknown, f"{cls.name} has no attributes {unknown}"
-        return type(cls.__name__, (cls,), {**attributes, "overrides": cls.overrides | attributes})
-
-    @classmethod
-    def describe(cls):
-        return f"{cls.name} {dict(cls.overrides)}" if cls.overrides else cls.name
+        return type(cls.__name__, (cls,), attributes)
 
     @property
     def world(self):
@@ -49,7 +61,11 @@ class Part:
 
     def configure(self, options):
         """Return the `WorldOptions` with this part's changes. The world does not exist yet."""
-        return options
+        return replace(
+            options,
+            cluster=replace(options.cluster, **self.cluster_settings),
+            settings=replace(options.settings, **self.node_settings),
+        )
 
     def installed(self):
         """A context manager that lasts for the whole simulation, for example to patch a limit."""

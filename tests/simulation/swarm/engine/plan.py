@@ -22,7 +22,7 @@ class Round:
     operations: tuple = ()
 
     def __str__(self):
-        return " + ".join(part.describe() for part in self.faults + self.operations) or "calm"
+        return " + ".join(part.name for part in self.faults + self.operations) or "calm"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,8 +54,19 @@ class Plan:
         }
 
     def __str__(self):
-        lasting = ", ".join(part.describe() for part in self.configurations + self.workloads)
+        lasting = ", ".join(part.name for part in self.configurations + self.workloads)
         return f"{self.nodes} nodes, {lasting}; rounds: {'; '.join(map(str, self.rounds))}"
+
+
+def plan_of(workload, *rounds, nodes=5, configurations=()):
+    """A plan for a test, in which each round is a `Round` or a single fault."""
+    rounds = tuple(each if isinstance(each, Round) else Round((each,)) for each in rounds)
+    return Plan(
+        nodes=nodes,
+        configurations=configurations,
+        workloads=(workload,),
+        rounds=rounds or (Round(),),
+    )
 
 
 def pairs_of(parts):

@@ -38,13 +38,15 @@ class Response(Reply):
 
     @property
     def outcome(self):
+        if self.status == 200 and "x-dynamo-error" in self.headers:  # a listing has failed
+            return Outcome.FAILED
         is_missing_key = self.status == 404 and self.headers["x-dynamo-error"] == "not-found"
         return Outcome.ACKNOWLEDGED if is_missing_key else super().outcome
 
     @property
     def is_unexpected(self):
         """Whether no fault can explain the response."""
-        return bool(self.failure) and self.status not in (0, 503, 507)
+        return bool(self.failure) and self.status not in (0, 200, 503, 507)
 
 
 class Replies(list):

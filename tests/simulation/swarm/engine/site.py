@@ -3,11 +3,14 @@
 import asyncio
 import random
 from collections import Counter
+from contextlib import AsyncExitStack
 from dataclasses import replace
+from itertools import permutations
 
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.world import until
 from dynamo.core.ids import Bucket
+from tests.simulation.support.calm import wait_for_recovery
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.service import JudgedWorld
 from tests.simulation.swarm.engine.guarantees import GuaranteeTable
@@ -22,6 +25,8 @@ class Site:
     Attributes:
         world: the cluster that the faults and operations affect.
         regions: the clusters that share buckets with it.
+        globe: operates the link between the regions, if there are any.
+        resources: closes clients after the checks.
         clusters: all clusters on the network, including the targets of restores.
         workloads: the running workloads.
         faults: the faults so far, including those of the current round that have yet to begin.
@@ -37,7 +42,9 @@ class Site:
         self.plan = plan
         self.world = None
         self.regions = []
+        self.globe = None
         self.clusters = []
+        self.resources = AsyncExitStack()
         self.workloads = []
         self.faults = []
         self.round = None
@@ -160,20 +167,35 @@ class Site:
         except TimeoutError as error:
             raise TimeoutError(f"the cluster did not recover: {obstacles()}") from error
 
+    async def wait_until_repaired(self):
+        """Wait until every write has reached all its replicas, in every region."""
+        await self.wait_until_settled()
+        for _ in range(2):  # a write may be in progress until the nodes have reconnected
+            await asyncio.sleep(1)
+            for world in (self.world, *self.regions):
+                await wait_for_recovery(world)
+        if self.globe:
+            for one, other in permutations(self.globe.worlds, 2):
+                await self.globe.wait(one, other, timeout_s=120)
+            await asyncio.sleep(1)
+
 
 class RoundClock:
     """The timing of one round.
 
     Attributes:
-        faults: the round's faults.
-        onset_s: when the first of them begins.
+        faults, operations: those of the round.
+        onset_s: when the first fault begins.
         has_ended: set when the clients should stop.
+        fault_hold: while a workload holds this lock, the faults outlast their planned duration.
     """
 
-    def __init__(self, faults, onset_s):
+    def __init__(self, faults, operations, onset_s):
         self.faults = faults
+        self.operations = operations
         self.onset_s = onset_s
         self.has_ended = asyncio.Event()
+        self.fault_hold = asyncio.Lock()
 
     def slowdown(self, now_s):
         """The factor for the clients' pauses, which keeps a long round from being expensive."""

@@ -1,7 +1,6 @@
 """How plans are drawn, and that the shared invariants can fail."""
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 
@@ -22,8 +21,7 @@ SEEDS = range(100)
 
 
 def profile_of(*workloads):
-    nothing = Choice(counts=(0,))
-    return Profile(workloads=Choice(workloads, counts=(2,)), faults=nothing, operations=nothing)
+    return Profile(workloads=Choice(workloads, counts=(2,)))
 
 
 def test_new_part_changes_only_the_plans_that_include_it():
@@ -75,7 +73,7 @@ class Reads(Workload):
     ],
 )
 def test_guarantee_table_is_checked_during_a_fault(fault, query, rules):
-    fault = fault.using(victims=("n1",), durations_s=(8.0,))
+    fault = fault.using(victims=("n1",), duration_s=8.0)
     plan = Plan(nodes=3, workloads=(Reads.using(query=query),), rounds=(Round((fault,)),))
     result = run_plan(1, plan)
     assert result.broken_rules == rules, str(result)
@@ -85,9 +83,7 @@ def test_guarantee_table_is_checked_during_a_fault(fault, query, rules):
 
 class LosesACopy(Workload):
     name = "loses-a-copy"
-
-    def configure(self, options):
-        return replace(options, settings=replace(options.settings, anti_entropy=False))
+    node_settings = {"anti_entropy": False}
 
     async def run(self):
         await self.http("PUT", "keys/k?w=3", "value", keys=["k"])

@@ -17,6 +17,9 @@ from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.engine.site import RoundClock, Site
 from tests.simulation.swarm.engine.workload import BUCKET_TYPES, KeyStaysUnavailableError
 
+STARTED_S = 1.0
+"""The earliest start of the first round."""
+
 LEAD_S = (0.05, 0.25)
 """How long the clients work before a round's first fault, apart from round trips."""
 
@@ -87,7 +90,7 @@ class _Trial:
             part.prepare_machines(world)
         await world.start_all()
         with application(_AllClusters(site)):
-            async with asyncio.TaskGroup() as site.task_group:
+            async with asyncio.TaskGroup() as site.task_group, site.resources:
                 site.in_background(self._supervise())
                 await self._set_up()
                 for faults, operations in self._rounds:
@@ -120,7 +123,8 @@ class _Trial:
         for part in self.parts:
             await site.wait_until_settled()
             await part.set_up()
-        await asyncio.sleep(1)
+        await site.wait_until_settled()
+        await asyncio.sleep(STARTED_S - site.now_s())
 
     async def _run_round(self, faults, operations):
         site = self._site
@@ -128,7 +132,7 @@ class _Trial:
         workloads = [workload for workload in site.workloads if workload.level <= level]
         for workload in workloads:
             await workload.prepare_round()
-        site.round = RoundClock(faults, site.now_s() + self._draw_lead_s())
+        site.round = RoundClock(faults, operations, site.now_s() + self._draw_lead_s())
         for part in operations + faults:
             part.aim()
         site.faults += faults

@@ -31,7 +31,7 @@ class _Request(NamedTuple):
     node: str
     method: str
     path: str
-    headers: dict = {}  # noqa: RUF012
+    headers: dict = {}
     body: bytes = b""
     limit_s: float = NORMAL_WAIT_S
 

@@ -16,6 +16,7 @@ from dynamo.features.redis.api.databases import DATABASES
 from dynamo.rpc.caller import OutgoingConnection
 from dynamo.settings.schema import ClusterConfig
 from tests.planted.replacing import replaced
+from tests.simulation.support.calm import wait_for_recovery
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
@@ -30,7 +31,6 @@ from tests.simulation.swarm.healing.faults import Fault, HandoffThrottle
 from tests.simulation.swarm.healing.listings import ListingCheck
 from tests.simulation.swarm.healing.plans import MOVES, OBSTRUCTIONS, RESTARTS
 from tests.simulation.swarm.healing.workloads import CHECKS
-from tests.simulation.swarm.onset.trial import wait_for_recovery
 from tests.simulation.swarm.onset.workloads import SLOPPY_DATABASE
 
 BUCKET_TYPES = {

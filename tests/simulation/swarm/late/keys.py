@@ -8,13 +8,8 @@ from chaos.simulation.front_ends import HTTP_PORT
 from tests.simulation.support.checks import Violation
 from tests.support.http_client import HttpClient
 
-CONSISTENT = "exact"
+CONSISTENT = "consistent"
 SETS = "sets"
-BUCKET_TYPES = {
-    CONSISTENT: {"consistent": True},
-    "siblings": {"allow_mult": True},
-    SETS: {"datatype": "set"},
-}
 KINDS = ("default", CONSISTENT, "siblings")
 HEADERS = {"Content-Type": "text/plain", "Accept": "multipart/mixed, */*;q=0.5"}
 

@@ -8,8 +8,8 @@ from collections import Counter
 from dynamo.core.ids import Key
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.restoring import states_in
+from tests.simulation.swarm.engine.guarantees import DETECTION_S
 from tests.simulation.swarm.machines.disks import copies_of, failures_to_hide, has_sibling
-from tests.simulation.swarm.machines.faults import DETECTION_S
 from tests.simulation.swarm.machines.workloads import (
     promised_copies,
     replica_count,
@@ -21,9 +21,9 @@ from tests.simulation.swarm.onset.workloads import RedisString
 class Invariants:
     """Collects the violations of one simulation, and counts what was checked."""
 
-    def __init__(self, world, site, plan):
+    def __init__(self, world, members, plan):
         self._world = world
-        self._site = site
+        self._members = members
         self._plan = plan
         self._histories = {}
         self._reduced_writes = set()
@@ -54,12 +54,12 @@ class Invariants:
     def _check_copies(self, key, history, promised):
         verb = history.requests[-1].verb
         self.counts[f"machines: {verb} checked on the disks"] += 1
-        needed = min(promised, len(self._site.data_nodes))
+        needed = min(promised, len(self._members.data_nodes))
         copies = copies_of(self._world, key, is_delete=verb == "delete")
         detail = f"needs {needed} machines, and has {copies}"
-        if len({self._site.machine_of(copy.holder) for copy in copies}) < needed:
+        if len({self._members.machine_of(copy.holder) for copy in copies}) < needed:
             self._report("too few machines", history, detail)
-        elif failures_to_hide(copies, self._site.machine_of) < needed:
+        elif failures_to_hide(copies, self._members.machine_of) < needed:
             self._report("one machine hides two copies", history, detail)
 
     def _check_read(self, workload, history):
@@ -77,7 +77,7 @@ class Invariants:
             return
         needed = required_replies(workload, request, n)
         if request.node in fault.victims:
-            if fault.kind == "isolate" and min(needed, len(self._site.data_nodes)) > 1:
+            if fault.is_partition and min(needed, len(self._members.data_nodes)) > 1:
                 self.counts["machines: request must fail"] += 1
                 if request.succeeded:
                     self._report("quorum on an isolated machine", history)
@@ -85,7 +85,7 @@ class Invariants:
         if request.is_blind_delete:
             needed = max(needed, n // 2 + 1)
         is_detected = request.began_s >= fault.began_s + DETECTION_S
-        is_staying = any(request.node in nodes for nodes in self._site.data_nodes.values())
+        is_staying = any(request.node in nodes for nodes in self._members.data_nodes.values())
         is_serving = is_staying or self._world.machines[request.node].is_serving
         if is_detected and is_serving and needed <= self._usable_machines(workload, fault, n):
             self.counts["machines: request must succeed"] += 1
@@ -93,7 +93,7 @@ class Invariants:
                 self._report(f"unavailable {type(workload).__name__}", history)
 
     def _usable_machines(self, workload, fault, n):
-        machines = self._site.data_nodes
+        machines = self._members.data_nodes
         if workload.needs_majority:
             return min(n, len(machines)) - 1
         return sum(1 for nodes in machines.values() if {*nodes} - {*fault.victims})

@@ -3,16 +3,30 @@
 import pytest
 
 from tests.planted import machine_bugs
-from tests.simulation.swarm.machines.plans import FAULTS, MOVES, SCOPES, MachinePlan, Round, draw
-from tests.simulation.swarm.machines.trial import run_plan
+from tests.simulation.swarm.engine.plan import plan_of
+from tests.simulation.swarm.engine.trial import run_plan
+from tests.simulation.swarm.machines.profile import ISOLATE, KILL, MachineQuorums
 
 pytestmark = pytest.mark.simulation
 
+USUAL = MachineQuorums.using(
+    layouts=((2, 2), (2, 2, 2)),
+    gateway=None,
+    n=3,
+    quorum_unit="machine",
+    moves=(None,),
+    switch_share=0,
+)
+ONE_MACHINE = ISOLATE.using(scopes=("machine",))
 PLANS = {
-    "fewer machines than N": MachinePlan(layout=(2, 2)),
-    "stand-ins": MachinePlan(n=2, rounds=(Round(fault="kill", scope="node_of_each_machine"),)),
-    "switch during a fault": MachinePlan(quorum_unit="node", rounds=(Round(switch_after_s=4),)),
-    "move within a machine": MachinePlan(gateway="m1", rounds=(Round(move="replace_node"),)),
+    "fewer machines than N": plan_of(USUAL, ONE_MACHINE, nodes=4),
+    "stand-ins": plan_of(USUAL.using(n=2), KILL.using(scopes=("node of each machine",)), nodes=6),
+    "switch during a fault": plan_of(
+        USUAL.using(quorum_unit="node", switch_delays_s=(4,)), ONE_MACHINE, nodes=6
+    ),
+    "move within a machine": plan_of(
+        USUAL.using(gateway="m1", moves=("replace_node",)), ONE_MACHINE, nodes=6
+    ),
 }
 
 
@@ -37,10 +51,3 @@ def test_wrong_rule_is_detected(bug, name, rule):
     with bug():
         results = (run_plan(seed, PLANS[name]) for seed in range(10))
         assert any(found.rule == rule for result in results for found in result.violations)
-
-
-def test_seeds_cover_every_fault_and_switch_during_every_move():
-    rounds = [planned for seed in range(200) for planned in draw(seed).rounds]
-    faults = {(planned.fault, planned.scope) for planned in rounds}
-    assert faults == {(fault, scope) for fault in FAULTS for scope in SCOPES}
-    assert {planned.move for planned in rounds if planned.switch_after_s} >= {*MOVES}

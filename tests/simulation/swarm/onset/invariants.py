@@ -12,6 +12,7 @@ from tests.simulation.swarm.onset.workloads import (
     RedisString,
     Session,
 )
+from tests.simulation.swarm.parts.faults import BusyDisks, LinkFault, Pause, PowerOff, SlowNode
 
 DEADLINE_S, CONSENSUS_DEADLINE_S = 0.3, 0.5
 GRACE_S = 1.0
@@ -25,8 +26,12 @@ UNPROBED_FORWARDING_S = 0.005
 class Invariants:
     """Collects the violations of one simulation, and counts what was checked."""
 
-    def __init__(self, plan, fault, forwards, hint_requests):
-        self._plan, self._fault, self._forwards = plan, fault, forwards
+    def __init__(self, skew_ms, fault, forwards, hint_requests):
+        self._skew_ms, self._fault, self._forwards = skew_ms, fault, forwards
+        self._is_calm = isinstance(fault, BusyDisks)
+        self._only_delays_messages = isinstance(fault, SlowNode)
+        # The affected nodes stop replying promptly, without closing their connections.
+        self._silences_nodes = isinstance(fault, Pause | PowerOff | LinkFault)
         self._hint_requests = hint_requests
         self.violations, self.counts = [], Counter()
 
@@ -39,7 +44,7 @@ class Invariants:
             parts = [*zip(histories, requests, strict=True)]
             exemptions = [self._exemption(workload, *part) for part in parts]
             # A bulk response waits for its slowest key.
-            has_deadline = not self._plan.is_calm and not any(exemptions)
+            has_deadline = not self._is_calm and not any(exemptions)
             has_deadline &= not any(self._waits_for_slow_primary(workload, *part) for part in parts)
             has_grace = any(self._may_wait_for_majority(workload, *part) for part in parts)
             self.counts["allowed the grace period"] += has_grace
@@ -63,7 +68,7 @@ class Invariants:
         could_lose_data = not workload.merges or request.is_blind_delete or is_redis_read
         if workload.needs_majority or not could_lose_data:
             return False
-        if not fault.silences_nodes or request.ended_s < fault.began_s:
+        if not self._silences_nodes or request.ended_s < fault.began_s:
             return False
         key = Key(*workload.bucket, history.name.encode())
         asked = self._hint_requests.asked_during(key, request)
@@ -79,7 +84,7 @@ class Invariants:
 
     def _waits_for_slow_primary(self, workload, history, request):
         """Whether a request must succeed, but needs a primary that is slow and still responding."""
-        if not self._fault.only_delays_messages:
+        if not self._only_delays_messages:
             return False
         if workload.needs_majority and workload.has_one_coordinator:
             hops = [(request.node, history.first_primary), *self._hops(workload, history, request)]
@@ -102,7 +107,7 @@ class Invariants:
 
     def _was_preempted(self, workload, history, request):
         """Whether a Paxos write lost its term at a coordinator that was slow to reach its peers."""
-        if not self._fault.only_delays_messages or "coordinator changed" not in request.error:
+        if not self._only_delays_messages or "coordinator changed" not in request.error:
             return False
         return any(
             len(history.primaries & self._fault.responsive_from(target)) < MAJORITY
@@ -126,7 +131,7 @@ class Invariants:
             return "write in flight"
         if responsive or not (request.verb == "get" or request.is_blind_delete):
             return None
-        if fault.only_delays_messages:
+        if self._only_delays_messages:
             return None
         if isinstance(workload, Session) and history.requests[0].began_s <= fault.began_s:
             return "session's version is unreachable"
@@ -138,10 +143,10 @@ class Invariants:
 
     def check_safety(self, workload):
         """Check every read. Each key's last request must be a read after the cluster recovered."""
-        is_fresh = self._plan.is_calm or workload.needs_majority or isinstance(workload, Session)
+        is_fresh = self._is_calm or workload.needs_majority or isinstance(workload, Session)
         model = {
             "merges": workload.merges,
-            "skew_s": (self._plan.skew_ms + CLOCK_RESOLUTION_MS) / 1000,
+            "skew_s": (self._skew_ms + CLOCK_RESOLUTION_MS) / 1000,
             "deletes_see_all": is_fresh,
             "deletes_spare_unseen": isinstance(workload, RedisString) and not is_fresh,
         }
@@ -165,13 +170,13 @@ class Invariants:
     def check_hints(self, hints):
         """A cluster that is merely busy sends few writes to stand-ins."""
         writes = self.counts["writes"]
-        if self._plan.is_calm and hints > writes * CALM_HINTS_PER_WRITE_MAX:
-            text = f"{writes} writes left {hints} hints during {self._plan.fault}"
+        if self._is_calm and hints > writes * CALM_HINTS_PER_WRITE_MAX:
+            text = f"{writes} writes left {hints} hints during {self._fault.name}"
             self.violations.append(Violation(rule="hedging storm", key="*", text=text))
 
     def _report(self, rule, history, request):
         context = (
-            f"{self._plan.fault} began at {self._fault.began_s:.3f} s;"
+            f"{self._fault.name} began at {self._fault.began_s:.3f} s;"
             f" primaries {sorted(history.primaries)},"
             f" responsive {sorted(self._fault.responsive_from(request.node))}"
         )

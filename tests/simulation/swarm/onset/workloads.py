@@ -3,8 +3,10 @@
 Each workload instance uses fresh keys for only a few requests, so later writes rarely mask a loss.
 """
 
+import asyncio
 import json
 import re
+from dataclasses import replace
 
 from dynamo.core.ids import Bucket, Key
 from dynamo.features.redis.api.databases import DATABASES
@@ -13,6 +15,7 @@ from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.swarm.conditions.http_ports import bucket_path_of
+from tests.simulation.swarm.engine import workload as engine
 from tests.simulation.swarm.onset.history import History, Request
 
 BUCKET_TYPES = {
@@ -213,6 +216,27 @@ class RedisCounter(RedisString):
 
 class OrderedRedisCounter(RedisCounter):
     database, needs_majority = 0, True
+
+
+class KindsOfRequest(engine.Workload):
+    """A part of the swarm that sends these kinds of request.
+
+    Attributes:
+        sloppy_properties: those of the sloppy Redis database, and of the sloppy bucket types.
+    """
+
+    sloppy_properties = {"sloppy_quorum": True}
+
+    def configure(self, options):
+        options = super().configure(options)
+        types = dict(options.cluster.bucket_types)
+        for name in ("plain", "siblings", "counters", "sets"):
+            types[name] = types[name] | self.sloppy_properties
+        return replace(options, cluster=replace(options.cluster, bucket_types=types))
+
+    async def set_up(self):
+        await self.site.set_properties(DATABASES[SLOPPY_DATABASE], self.sloppy_properties)
+        await asyncio.sleep(1)
 
 
 WORKLOADS = (

@@ -8,7 +8,7 @@ from dynamo.core.ids import Bucket
 from tests.simulation.regions.globe import LINK_PORT, Globe
 from tests.simulation.swarm.cluster.plans import SLOW_READ_S
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
-from tests.simulation.swarm.engine.part import Part
+from tests.simulation.swarm.engine.part import OneOf, Part
 from tests.simulation.swarm.engine.ports import ask_redis
 
 REDIS = Bucket(b"redis", b"")
@@ -51,10 +51,10 @@ class SlowLinks(Part):
 
     name = "slow-links"
     weight = 2
-    round_trips_s = (0.02, 0.1, 0.1, 0.2, 0.3, 0.4)
+    round_trip_s = OneOf(0.02, 0.1, 0.1, 0.2, 0.3, 0.4)
 
     def prepare_machines(self, world):
-        self.site.round_trip_s = self.rng.choice(self.round_trips_s)
+        self.site.round_trip_s = self.round_trip_s
         self.site.note(f"round trips take {self.site.round_trip_s} s")
         world.on_start.append(self._add_distance)
 
@@ -74,7 +74,7 @@ class UnevenLinks(SlowLinks):
     name = "uneven-links"
     weight = 1
     conflicts = {"slow-links": "both set the latency of all links"}
-    round_trips_s = (0.04, 0.1)
+    round_trip_s = OneOf(0.04, 0.1)
 
     def _draw_latency_s(self):
         return self.rng.choice((0, 0, self.site.round_trip_s / 2))
@@ -127,10 +127,10 @@ class SkewedClocks(Part):
     """The wall clocks differ."""
 
     name = "skewed-clocks"
-    skews_ms = (50, 500)
+    skew_ms = OneOf(50, 500)
 
     def configure(self, options):
-        return replace(options, clocks_ms=self.rng.choice(self.skews_ms))
+        return replace(options, clocks_ms=self.skew_ms)
 
 
 class Regions(Part):
@@ -141,11 +141,11 @@ class Regions(Part):
 
     name = "regions"
     weight = 0.7
+    node_settings = {"link_port": LINK_PORT}
     delay_s = 0.04
 
     def configure(self, options):
-        settings = replace(options.settings, link_port=LINK_PORT)
-        return replace(options, prefix="eu", settings=settings)
+        return replace(super().configure(options), prefix="eu")
 
     async def set_up(self):
         site = self.site
@@ -157,7 +157,7 @@ class Regions(Part):
             machine.level_max = next(self.world.running_nodes()).view.level
         await other.start_all()
         site.regions.append(other)
-        self._globe = globe = Globe(self.world, site.seed)
+        site.globe = globe = Globe(self.world, site.seed)
         await globe.adopt(eu=self.world, us=other)
         await globe.link("eu", "us")
         uses_redis = any(workload.bucket_type == "redis" for workload in site.workloads)
@@ -168,8 +168,7 @@ class Regions(Part):
             await globe.share("eu", "us", bucket_type=bucket_type, bucket=bucket, claims="each")
 
     async def check(self):
-        await self._globe.wait("eu", "us", timeout_s=120)
-        await self._globe.wait("us", "eu", timeout_s=120)
+        await self.site.wait_until_repaired()
 
 
 CONFIGURATIONS = (

@@ -7,13 +7,14 @@ requests must succeed while the fault lasts.
 import asyncio
 import math
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from itertools import permutations, product
 
 from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import until
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
-from tests.simulation.swarm.engine.part import Part
+from tests.simulation.swarm.engine.part import OneOf, Part
 from tests.simulation.swarm.engine.site import RECOVERY_S_MAX
 from tests.simulation.swarm.ordering.messages import FaultyMessages, MessageFaults
 from tests.simulation.swarm.parts.configurations import Regions
@@ -24,28 +25,30 @@ class Fault(Part):
 
     Attributes:
         scopes: the choices of victims; see `_choose_victims`.
-        durations_s: the choices of its duration.
         is_steady: whether it stays the same while it lasts, so that nodes can detect it.
         is_partition: whether it separates its victims from all other nodes.
         victims: the nodes that it is aimed at. Two faults of a round have different victims.
         unhealthy: the nodes that do not work properly while it lasts.
         links: the directed links that do not deliver promptly while it lasts.
+        steps: the simple faults that it consists of, which is usually only itself.
         undo: the callbacks that end it.
     """
 
     scopes = ("node", "node", "two nodes", "machine")
-    durations_s = (0.3, 1.5, 4.0, 8.0, 8.0, 12.0, 25.0)
+    duration_s = OneOf(0.3, 1.5, 4.0, 8.0, 8.0, 12.0, 25.0)
     is_steady = True
     is_partition = False
+    is_crash = False
     victims = ()
 
     def __init__(self, site):
         super().__init__(site)
-        self.duration_s = self.rng.choice(self.durations_s)
         self.unhealthy = set()
         self.links = set()
         self.began_s = math.inf
         self.ended_s = math.inf
+        self.cut_links = set()
+        self.steps = [self]
         self.undo = AsyncExitStack()
 
     def __str__(self):
@@ -54,6 +57,19 @@ class Fault(Part):
     @property
     def others(self):
         return [node for node in self.world.names if node not in self.victims]
+
+    @property
+    def machines(self):
+        return set(map(self.site.machine_of, self.victims))
+
+    @property
+    def distant_nodes(self):
+        return [node for region in self.site.regions for node in region.names]
+
+    def responsive_from(self, node):
+        """The healthy nodes that `node` reaches promptly during the fault, including itself."""
+        healthy = set(self.world.names) - self.unhealthy
+        return {peer for peer in healthy if (node, peer) not in self.links}
 
     def aim(self):
         """Choose what the fault will affect."""
@@ -69,13 +85,28 @@ class Fault(Part):
         self.site.note(f"fault: {self}, for {self.duration_s} s, links {sorted(self.links)}")
         async with self.undo:
             self.begin()
-            await asyncio.sleep(self.duration_s)
+            await self.last()
         self.ended_s = self.site.now_s()
         self.site.note(f"fault ends: {self}")
+
+    async def last(self):
+        """Return when the fault should end."""
+        await asyncio.sleep(self.duration_s)
+        async with self.site.round.fault_hold:
+            pass
+
+    def is_cut_by_another_fault(self, link):
+        steps = [step for fault in self.site.round.faults for step in fault.steps]
+        return any(step is not self and link in step.cut_links for step in steps)
 
     def override(self, target, attribute, value):
         self.undo.callback(setattr, target, attribute, getattr(target, attribute))
         setattr(target, attribute, value)
+
+    def delay_commits(self, machine, delay_s):
+        """Add to the delays of other faults, which may end earlier or later than this one."""
+        others_s = machine.stall_s
+        machine.stall_s = lambda: others_s() + (delay_s() if self.ended_s == math.inf else 0)
 
     def repeat(self, action):
         """Run a coroutine function over and over while the fault lasts."""
@@ -97,11 +128,17 @@ class Fault(Part):
         free = [node for node in running if node not in taken]
         rng.shuffle(free)
         machines = list(dict.fromkeys(map(site.machine_of, free)))
+        on_machine = [node for node in free if site.machine_of(node) == machines[0]]
+        some_machines = machines[: rng.randint(1, (len(machines) + 1) // 2)]
         victims = {
             "node": free[:1],
             "two nodes": free[:2],
             "half": free[: len(running) // 2],
-            "machine": [node for node in free if site.machine_of(node) == machines[0]],
+            "minority": free[: (len(running) - 1) // 2],
+            "some machines": [node for node in free if site.machine_of(node) in some_machines],
+            "machine": on_machine,
+            "machine and node": list(dict.fromkeys([*on_machine, rng.choice(free)])),
+            "node of each machine": list({site.machine_of(node): node for node in free}.values()),
         }[rng.choice(self.scopes)]
         return sorted(victims[: max(len(free) - 1, 1)])
 
@@ -111,21 +148,38 @@ class Fault(Part):
 
 class Kill(Fault):
     name = "kill"
+    is_crash = True
     is_silent = False
 
     def begin(self):
-        for node in self.running_victims():
+        self.killed = self.running_victims()
+        for node in self.killed:
             self.world.crash(node, silent=self.is_silent)
         self.undo.push_async_callback(self.restart)
 
     async def restart(self):
         with suppress(ProcessDied):
-            await asyncio.gather(*map(self.world.start, self.victims))
+            await asyncio.gather(*map(self.world.start, self.killed))
 
 
 class PowerOff(Kill):
     name = "power-off"
     is_silent = True
+
+
+class Blackout(Kill):
+    """All nodes crash at once."""
+
+    name = "blackout"
+    weight = 0.5
+    duration_s = OneOf(0, 1.5)
+    is_silent = OneOf(False, True)
+
+    def aim(self):
+        self.unhealthy = set(self.world.names)
+
+    def running_victims(self):
+        return [node for node in self.world.names if self.world.machines[node].process]
 
 
 class LoseDisk(Kill):
@@ -140,7 +194,10 @@ class LoseDisk(Kill):
         others = [fault for fault in self.site.round.faults if fault is not self]
         await until(lambda: all(fault.ended_s < math.inf for fault in others), within_s=120)
         [machine] = (self.world.machines[node] for node in self.victims)
+        if machine.process:  # another fault has restarted it
+            self.world.crash(machine.name)
         self.world.wipe(machine.name)
+        self.killed = self.victims
         await super().restart()
 
         def is_rebuilt():
@@ -181,22 +238,21 @@ class ClockJump(Fault):
 
 class SlowDisk(Fault):
     name = "slow-disk"
-    delays_s = (0.2, 0.5, 1.2)
+    delay_s = OneOf(0.2, 0.5, 1.2)
 
     def begin(self):
-        delay_s = self.rng.choice(self.delays_s)
-        ends_s = self.began_s + self.duration_s
         for node in self.victims:
-            self.override(
-                self.world.machines[node],
-                "stall_s",
-                lambda: max(min(delay_s, ends_s - self.site.now_s()), 0),
-            )
+            self.delay_commits(self.world.machines[node], self.commit_delay_s)
+
+    def commit_delay_s(self):
+        return self.delay_s
 
 
 class HangingDisk(SlowDisk):
     name = "hanging-disk"
-    delays_s = (math.inf,)
+
+    def commit_delay_s(self):
+        return max(self.began_s + self.duration_s - self.site.now_s(), 0)
 
 
 class FullDisk(Fault):
@@ -206,6 +262,49 @@ class FullDisk(Fault):
     def begin(self):
         for node in self.victims:
             self.override(self.world.machines[node].disk, "full", value=True)
+
+
+class BusyDisks(Fault):
+    """All nodes are equally slow, so there is nothing to route around."""
+
+    name = "busy-disks"
+    weight = 0.3
+    duration_s = OneOf(1.5, 4.0)
+    is_steady = False
+
+    def aim(self):
+        pass
+
+    def begin(self):
+        for machine in self.world.machines.values():
+            self.delay_commits(machine, lambda: self.rng.uniform(0.05, 0.25))
+
+
+class BusyLinks(BusyDisks):
+    name = "busy-links"
+
+    def begin(self):
+        for link in permutations(self.world.names, 2):
+            for stream in self.world.network.streams(*link):
+                self.override(stream, "delay_s", lambda: self.rng.uniform(0.05, 0.12))
+
+
+class BusyProcessors(BusyDisks):
+    name = "busy-processors"
+
+    def begin(self):
+        for node in self.world.names:
+            self.repeat(partial(self._preempt, self.world.machines[node]))
+
+    async def _preempt(self, machine):
+        await asyncio.sleep(self.rng.uniform(0.01, 0.07))
+        if (process := machine.process) and not process.is_paused:
+            self.world.pause(machine.name)
+            try:
+                await asyncio.sleep(self.rng.uniform(0.01, 0.07))
+            finally:
+                if machine.process is process and process.is_paused:
+                    self.world.resume(machine.name)
 
 
 # -- links -----------------------------------------------------------------------------------------
@@ -226,32 +325,27 @@ class LinkFault(Fault):
 
     def begin(self):
         mode = self.rng.choice(self.modes)
+        self.cut_links = set(self.affected)
         for link in self.affected:
-            self.cut(link, mode)
+            self.world.network.cut(*link, mode)
+        self.undo.callback(self._heal)
 
-    def cut(self, link, mode):
-        self.world.network.cut(*link, mode)
-        self.undo.callback(self._heal, link)
-
-    def _heal(self, link):
-        others = [fault for fault in self.site.round.faults if fault is not self]
-        if not any(fault.holds(link) for fault in others if isinstance(fault, LinkFault)):
-            self.world.network.heal(*link)
-
-    def holds(self, link):
-        return (
-            bool(self.modes) and link in self.affected and self.began_s < self.ended_s == math.inf
-        )
+    def _heal(self):
+        self.cut_links = set()
+        for link in self.affected:
+            if not self.is_cut_by_another_fault(link):
+                self.world.network.heal(*link)
 
 
 class Partition(LinkFault):
     name = "partition"
-    weight = 3
+    weight = 4
     scopes = ("node", "half", "half", "machine")
     is_partition = True
 
     def choose_links(self):
-        return [*product(self.victims, self.others), *product(self.others, self.victims)]
+        others = self.others + self.distant_nodes
+        return [*product(self.victims, others), *product(others, self.victims)]
 
 
 class OneWayPartition(LinkFault):
@@ -259,7 +353,7 @@ class OneWayPartition(LinkFault):
     modes = (Cut.DROP, Cut.STALL)
 
     def choose_links(self):
-        return list(product(*self.rng.sample([self.victims, self.others], 2)))
+        return list(product(*self.rng.sample([self.victims, self.others + self.distant_nodes], 2)))
 
 
 class BrokenLink(LinkFault):
@@ -273,6 +367,30 @@ class BrokenLink(LinkFault):
         return [link, link[::-1]]
 
 
+class OneWayLink(BrokenLink):
+    name = "one-way-link"
+    modes = (Cut.DROP, Cut.STALL)
+
+    def choose_links(self):
+        return [self.rng.choice(super().choose_links())]
+
+
+class Isolation(LinkFault):
+    """Each victim reaches no other node, not even another victim."""
+
+    name = "isolation"
+
+    def choose_links(self):
+        return [link for link in permutations(self.world.names, 2) if set(link) & set(self.victims)]
+
+
+class RandomLinks(LinkFault):
+    name = "random-links"
+
+    def choose_links(self):
+        return [link for link in permutations(self.world.names, 2) if self.rng.random() < 0.3]
+
+
 class SlowNode(Partition):
     """All links of some nodes have a further delay in each direction."""
 
@@ -280,16 +398,38 @@ class SlowNode(Partition):
     weight = 1
     modes = ()
     is_partition = False
-    delays_s = (0.06, 0.2, 0.4)
+    delay_s = OneOf(0.06, 0.2, 0.4)
 
     def begin(self):
-        delay_s = self.rng.choice(self.delays_s)
         for link in self.affected:
-            self._add_delay(link, delay_s)
-            self.undo.callback(self._add_delay, link, -delay_s)
+            self._add_delay(link, self.delay_s)
+            self.undo.callback(self._add_delay, link, -self.delay_s)
 
     def _add_delay(self, link, delay_s):
         self.world.network.link(*link).base_s += delay_s
+
+
+class SlowLink(SlowNode):
+    """One node is slow to reach some others. A coordinator may be slow to both other primaries."""
+
+    name = "slow-link"
+    link_count = OneOf(1, 2)
+
+    def choose_links(self):
+        others = self.rng.sample(self.others, min(self.link_count, len(self.others)))
+        return [*product(self.victims[:1], others), *product(others, self.victims[:1])]
+
+
+class RandomSlowLinks(SlowNode):
+    """A share of the links is slow, so that a write reaches some replicas much later."""
+
+    name = "random-slow-links"
+    share = 1 / 3
+    delay_s = 0.06
+
+    def choose_links(self):
+        links = list(permutations(self.world.names, 2))
+        return self.rng.sample(links, round(self.share * len(links)))
 
 
 class RegionOutage(LinkFault):
@@ -303,7 +443,7 @@ class RegionOutage(LinkFault):
         return ()
 
     def choose_links(self):
-        far = [node for region in self.site.regions for node in region.names]
+        far = self.distant_nodes
         return [*product(self.world.names, far), *product(far, self.world.names)]
 
 
@@ -314,16 +454,16 @@ class Resets(Fault):
     """Connections between nodes are reset again and again."""
 
     name = "resets"
-    durations_s = (1.5, 4.0)
+    duration_s = OneOf(1.5, 4.0)
     is_steady = False
 
     def aim(self):
         pass
 
     def begin(self):
-        self.repeat(self._reset)
+        self.repeat(self.disturb)
 
-    async def _reset(self):
+    async def disturb(self):
         self.world.network.reset(*self.rng.choice(list(permutations(self.world.names, 2))))
         await asyncio.sleep(self.rng.expovariate(1 / 0.15))
 
@@ -332,7 +472,7 @@ class LostMessages(Fault):
     """Single requests between nodes are lost or overtaken, which no failure detector notices."""
 
     name = "lost-messages"
-    durations_s = (1.5, 4.0)
+    duration_s = OneOf(1.5, 4.0)
     is_steady = False
 
     def installed(self):
@@ -349,20 +489,104 @@ class LostMessages(Fault):
         self.undo.callback(self._messages.end)
 
 
+# -- series of faults ------------------------------------------------------------------------------
+
+
+class Series(Fault):
+    """Short faults in quick succession."""
+
+    weight = 0.5
+    is_steady = False
+
+    def begin(self):
+        self.steps = []
+
+    async def step(self, fault, duration_s, victims, *, then_s=0):
+        step = fault.using(name=self.name, victims=victims, duration_s=duration_s)(self.site)
+        self.steps.append(step)
+        step.aim()
+        await step.run()
+        await asyncio.sleep(then_s)
+
+
+class FlappingPartition(Series):
+    name = "flapping-partition"
+    scopes = ("half",)
+
+    async def last(self):
+        for _ in range(3):
+            await self.step(Partition, 0.7, self.victims, then_s=0.7)
+
+
+class ShiftingMinority(Series):
+    """One node after another is cut off, so that each key has several Paxos terms."""
+
+    name = "shifting-minority"
+
+    async def last(self):
+        for node in self.rng.sample(self.world.names, 3):
+            await self.step(Partition, 1.5, [node])
+
+
+class Stutter(Series):
+    """One node after another stalls for less than the grace period."""
+
+    name = "stutter"
+
+    async def last(self):
+        for _ in range(6):
+            await self.step(Pause, 0.4, [self.rng.choice(self.site.entry_nodes)], then_s=0.2)
+
+
+class IsolatedCrash(Kill):
+    """A node stores writes that it cannot send, and is killed before they time out."""
+
+    name = "isolated-crash"
+    scopes = ("node",)
+
+    def begin(self):
+        """The crash follows in `last`."""
+
+    async def last(self):
+        links = list(product(self.victims, self.others))
+        links = [link for link in links if not self.world.network.link(*link).cut]
+        for link in links:
+            self.world.network.cut(*link, Cut.DROP)
+        await asyncio.sleep(0.03)
+        super().begin()
+        for link in links:
+            if not self.is_cut_by_another_fault(link):
+                self.world.network.heal(*link)
+        await super().last()
+
+
 FAULTS = (
     Kill,
     PowerOff,
+    Blackout,
     LoseDisk,
     Pause,
     ClockJump,
     SlowDisk,
     HangingDisk,
     FullDisk,
+    BusyDisks,
+    BusyLinks,
+    BusyProcessors,
     Partition,
     OneWayPartition,
     BrokenLink,
+    OneWayLink,
+    Isolation,
+    RandomLinks,
     SlowNode,
+    SlowLink,
     RegionOutage,
+    RandomSlowLinks,
+    FlappingPartition,
+    ShiftingMinority,
+    Stutter,
+    IsolatedCrash,
     Resets,
     LostMessages,
 )

@@ -80,14 +80,25 @@ class Leave(Operation):
         return outcome is Outcome.ACKNOWLEDGED
 
 
+class ChangeWeights(Operation):
+    name = "change-weights"
+
+    async def act(self):
+        weights = {node: self.rng.randint(1, 5) for node in self.site.entry_nodes}
+        return await self.change_members(weight=weights) is Outcome.ACKNOWLEDGED
+
+
 class ChangeReplicaCount(Operation):
     name = "change-n_val"
+    n_vals = (2, 2, 3, 3, 4, 5)
 
     async def act(self):
         site = self.site
         bucket_type = self.rng.choice(site.workloads).bucket.bucket_type
         node = self.rng.choice(site.entry_nodes)
-        n_val = self.rng.randint(2, min(site.count_lasting_machines(), 5))
+        n_val = self.rng.choice(self.n_vals)
+        if n_val > site.count_lasting_machines():
+            return False
         response = await site.set_properties(Bucket(bucket_type, b""), {"n_val": n_val}, node)
         return response.status == 204
 
@@ -144,11 +155,19 @@ class Upgrade(Operation):
             await world.start_all()
 
     async def act(self):
-        if (await self.ask("POST", "/admin/cluster/upgrade")).status != 200:
-            return False
-        for region in self.site.regions:  # replication pauses until their levels are equal
-            await self.ask("POST", "/admin/cluster/upgrade", node=region.names[0])
-        return True
+        response = await self.ask("POST", "/admin/cluster/upgrade")
+        if self.site.regions and response.outcome is not Outcome.FAILED:
+            # Replication pauses until the levels are equal, so the operator must finish the job.
+            for world in (self.world, *self.site.regions):
+                self.site.in_background(self._insist(world))
+        return response.status == 200
+
+    async def _insist(self, world):
+        while True:
+            node = self.rng.choice(world.names)
+            if (await self.ask("POST", "/admin/cluster/upgrade", node=node)).status == 200:
+                return
+            await asyncio.sleep(1)
 
     async def check(self):
         if not await self.act():
@@ -228,4 +247,13 @@ class DumpAndRestore(Operation):
         return contents.decode(response.body, shape) if response.status == 200 else None
 
 
-OPERATIONS = (Join, Leave, ChangeReplicaCount, ChangeProperties, Flush, Upgrade, DumpAndRestore)
+OPERATIONS = (
+    Join,
+    Leave,
+    ChangeWeights,
+    ChangeReplicaCount,
+    ChangeProperties,
+    Flush,
+    Upgrade,
+    DumpAndRestore,
+)

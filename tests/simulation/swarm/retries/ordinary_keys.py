@@ -10,10 +10,7 @@ import re
 
 from tests.simulation.support.checks import Violation
 
-SIBLINGS = {
-    "siblings": {"allow_mult": True},
-    "strict": {"allow_mult": True, "sloppy_quorum": False},
-}
+SIBLINGS = ("siblings", "strict")
 WITH_CONTEXT = ("replace", "delete", "recreate", "expire", "outlive")
 WITH_READ = ("replace_if_match", "delete_if_match", "delete_without_context")
 """These need strict quorums, because the node must find the key's first value."""

@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass, field
 
 from tests.simulation.support.checks import Outcome
-from tests.simulation.swarm.causal.faults import Period
+from tests.simulation.swarm.parts.faults import Fault
 
 TTL_STEP_S = 1000
 """The TTLs of a key differ by much more than a simulation lasts, so an expiry shows its origin."""
@@ -35,7 +35,6 @@ class Request:
         ttl_s: of a put or touch; 0 for no expiry.
         patience_s: its user abandons it after this time.
         has_conflict: it has found siblings.
-        is_old: it began at feature level 13.
         is_calm: its nodes could reach most primaries throughout.
         meets_freeze: a node froze while it was in flight.
         faults: the periods in which a node or link was down, during it or shortly before it.
@@ -56,10 +55,9 @@ class Request:
     has_attributes: bool = True
     patience_s: float | None = None
     has_conflict: bool = False
-    is_old: bool = False
     is_calm: bool = False
     meets_freeze: bool = False
-    faults: list[Period] = field(default_factory=list)
+    faults: list[Fault] = field(default_factory=list)
     side: set[str] | None = None
     settled_s: float = math.inf
 
@@ -70,7 +68,6 @@ class Request:
             f"ttl_s={self.ttl_s}" if self.ttl_s else "",
             f"read {' then '.join(map(str, self.inputs))}" if self.inputs else "",
             "in conflict" if self.has_conflict else "",
-            "at level 13" if self.is_old else "",
             "" if self.is_calm else "not calm",
             f"-> {self.outcome.value} {self.error}",
         ]
@@ -83,7 +80,7 @@ class Request:
     @property
     def has_majority(self):
         """Whether it was acknowledged by most primaries, as far as its user can know."""
-        is_conditional = self.step in ("update", "delete_if_match") and not self.is_old
+        is_conditional = self.step in ("update", "delete_if_match")
         return self.is_acknowledged and (self.is_calm or is_conditional)
 
     @property

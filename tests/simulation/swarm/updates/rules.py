@@ -144,7 +144,7 @@ class KeyCheck:
         """The latest time at which a write may be ordered."""
         if write.has_majority:
             return write.ended_s
-        if write.is_old or (self._key.is_consistent and not write.is_acknowledged):
+        if self._key.is_consistent and not write.is_acknowledged:
             return write.settled_s
         if write.is_acknowledged:
             return write.ended_s
@@ -205,7 +205,7 @@ class KeyCheck:
         if self._key.is_consistent or (write.precedes(update) and update.has_majority):
             return False
         is_ordered = update.step == "update" and write.has_majority
-        if not is_ordered or update.is_old or write.is_old:
+        if not is_ordered:
             return True
         # An interrupted update is superseded only if it arrives before the put or delete is gone.
         return not update.is_acknowledged and any(
@@ -225,7 +225,7 @@ class KeyCheck:
     def _may_leave_sibling(self, write):
         if write.step in OVERWRITES:
             return not write.has_majority
-        if write.step != "merging_update" and not write.is_old:
+        if write.step != "merging_update":
             return False
         others = [other for other in self._writes if other is not write]
         is_alone = all(other.precedes(write) or write.precedes(other) for other in others)
@@ -298,16 +298,12 @@ class KeyCheck:
 
     def _moved_expiry(self, version, origin):
         expires_at_ms = version.value.expires_at_ms
-        old_updates = [update for update in self._updates if update.is_old]
-        drift_s = sum(update.ended_s - update.began_s + ROUNDING_S for update in old_updates)
-        if any(not update.is_acknowledged for update in old_updates):
-            return
-        tolerance_s = self._skew_s * (1 + 2 * len(old_updates)) + drift_s + ROUNDING_S
+        tolerance_s = self._skew_s + ROUNDING_S
         set_s = (expires_at_ms - EPOCH_MS) / 1000 - origin.ttl_s
         if not origin.began_s - tolerance_s <= set_s <= origin.last_effect_s + tolerance_s:
             yield f"the expiry of {version} has moved since {origin.step} {origin.number}"
         first_ms = self._key.expiries_ms.setdefault(origin, expires_at_ms)
-        if first_ms != expires_at_ms and not old_updates and origin.step == "put":
+        if first_ms != expires_at_ms and origin.step == "put":
             yield f"the expiry of {version} has moved by {expires_at_ms - first_ms} ms"
 
     def _lost_touches(self):
@@ -335,8 +331,6 @@ class KeyCheck:
     def _has_found(self, touch, creator):
         """Whether a touch has certainly found this write's value, or one derived from it."""
         if not touch.is_acknowledged or not self._is_found_by(creator, touch):
-            return False
-        if any(update.is_old and update.settled_s > touch.began_s for update in self._updates):
             return False
         rivals = [
             write
@@ -384,7 +378,7 @@ class KeyCheck:
 
     def _minority(self):
         for update in self._key.writes("update"):
-            if not (self._primaries and update.side) or update.is_old:
+            if not (self._primaries and update.side):
                 continue
             reachable = update.side.intersection(self._primaries)
             if update.is_acknowledged and 2 * len(reachable) < len(self._primaries):

@@ -3,36 +3,34 @@
 import pytest
 
 from tests.planted import update_bugs as bugs
-from tests.search import SEARCH, sized
-from tests.simulation.swarm import runner
-from tests.simulation.swarm.causal.plans import Round
-from tests.simulation.swarm.updates.plans import (
-    CONSISTENT_MIXES,
-    EVENTS,
-    FAULTS,
-    MIXES,
-    SEQUENCES,
-    UpdatePlan,
-    draw,
-)
-from tests.simulation.swarm.updates.trial import run_plan
+from tests.search import SEARCH
+from tests.simulation.swarm.engine.plan import Round, plan_of
+from tests.simulation.swarm.engine.trial import run_plan
+from tests.simulation.swarm.parts.operations import Upgrade
+from tests.simulation.swarm.updates.faults import FAULTS
+from tests.simulation.swarm.updates.profile import Updates
+from tests.simulation.swarm.updates.users import CONSISTENT_MIXES, MIXES, SEQUENCES
 
 pytestmark = pytest.mark.simulation
 
+USUAL = Updates.using(mixes=MIXES, onset_share=0.3, skew_ms=0, collects_tombstones=False)
 PLANS = {
-    "partition": UpdatePlan(
-        nodes=5, rounds=(Round("split"),), sequences=SEQUENCES, consistent_mixes=CONSISTENT_MIXES
+    "partition": plan_of(
+        USUAL.using(sequences=SEQUENCES, consistent_mixes=CONSISTENT_MIXES), FAULTS["split"]
     ),
-    "upgrade": UpdatePlan(
-        rounds=(Round("latency"), Round("broken_link", "upgrade")), keys=30, starts_at_level_13=True
+    "upgrade": plan_of(
+        USUAL.using(keys=30),
+        FAULTS["latency"],
+        Round((FAULTS["broken_link"],), (Upgrade,)),
+        nodes=3,
     ),
 }
 
 
-def plan_for(fault, steps, **options):
+def plan_for(fault, steps, nodes=3, keys=60):
     """A plan with one fault, and one mix or sequence for all keys."""
     kinds = {"mixes": (), "sequences": (steps,)} if "," in steps else {"mixes": (steps,)}
-    return UpdatePlan(rounds=(Round(fault),), **kinds, **options)
+    return plan_of(USUAL.using(keys=keys, **kinds), FAULTS.get(fault, Round()), nodes=nodes)
 
 
 DETECTIONS = {
@@ -63,7 +61,7 @@ DETECTIONS = {
     bugs.touch_misses_concurrent_update: (
         "lost touch",
         0,
-        plan_for("latency", "update touch", keys=30),
+        plan_for("latency", "update touch", keys=150),
     ),
     bugs.kept_touch_misses_siblings: (
         "lost touch",
@@ -88,33 +86,9 @@ def test_updates_lose_nothing(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("offset", range(sized(1, thorough=40)))
-def test_updates_lose_nothing_in_a_random_plan(offset):
-    seed = SEARCH.seed + offset
-    result = run_plan(seed, draw(seed))
-    assert not result.violations, str(result)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("bug", DETECTIONS, ids=lambda bug: bug.__name__)
 def test_planted_bug_is_detected(bug):
     rule, first_seed, plan = DETECTIONS[bug]
     with bug():
         results = (run_plan(seed, plan) for seed in range(first_seed, first_seed + SEEDS_MAX))
         assert any(found.rule == rule for result in results for found in result.violations)
-
-
-def test_seeds_cover_every_fault_event_mix_and_sequence():
-    plans = [draw(seed) for seed in range(200)]
-    rounds = [planned for plan in plans for planned in plan.rounds]
-    assert {planned.fault for planned in rounds} == {*FAULTS}
-    assert {planned.event for planned in rounds} == {None, *EVENTS}
-    assert {mix for plan in plans for mix in plan.mixes} == {*MIXES}
-    assert {mix for plan in plans for mix in plan.consistent_mixes} == {*CONSISTENT_MIXES}
-    assert {steps for plan in plans for steps in plan.sequences} == {*SEQUENCES}
-
-
-@pytest.mark.slow
-def test_overwrite_that_waited_at_a_frozen_coordinator_supersedes_no_update():
-    result = runner.run(3015, only="updates")
-    assert not result.violations, str(result)

@@ -16,7 +16,48 @@ from dynamo.core.values import Value
 from tests.simulation.support.checks import Outcome
 from tests.simulation.swarm.late.keys import send
 from tests.simulation.swarm.updates.history import SHORT_TTL_S, Request, attributes_of_put
-from tests.simulation.swarm.updates.site import BUCKET
+
+BUCKET = "updates"
+
+MIXES = (
+    "update",
+    "update update abandoned_update read",
+    "update update put",
+    "update update delete",
+    "update update put delete read",
+    "update update delete_if_match",
+    "update touch",
+    "update update touch put",
+    "update update update touch touch expiring_put",
+    "update update abandoned_put",
+    "update update abandoned_delete",
+    "put delete abandoned_put abandoned_delete",
+    "merging_update merging_update read",
+    "merging_update touch",
+    "merging_update merging_update put delete",
+    "merging_update merging_update abandoned_put abandoned_delete",
+    "merging_update merging_update touch expiring_put",
+    "merging_update update",
+    "merging_update update put delete touch read",
+)
+"""The steps that the users of one key draw from. They are methods of `User`."""
+
+SEQUENCES = (
+    "update, update, update",
+    "update, put, merging_update",
+    "update, delete, merging_update",
+    "update, touch, update",
+    "delete_if_match, update",
+    "put, update, update",
+    "delete, update",
+    "touch, update, update",
+    "abandoned_put, update",
+    "abandoned_delete, put, update",
+)
+"""The fault interrupts the first step, and another user takes the others in order."""
+
+CONSISTENT_MIXES = ("update touch", "update merging_update abandoned_update touch delete")
+"""The mixes for the keys of a consistent bucket, where a plain put can only create a key."""
 
 TIMEOUT_S = 3.0
 PATIENCE_S = (0.003, 0.01, 0.03, 0.1, 0.5)
@@ -32,8 +73,8 @@ def merge(siblings):
 class User:
     """Each step of a mix is a public method."""
 
-    def __init__(self, site, key, rng):
-        self._site = site
+    def __init__(self, workload, key, rng):
+        self._workload = workload
         self._key = key
         self._rng = rng
 
@@ -130,22 +171,22 @@ class User:
     @asynccontextmanager
     async def _request(self, step, patience_s=None, resolve=None):
         """Record the request that the block sends, and suppress its failure."""
-        site = self._site
-        avoided = set() if self._rng.random() < STOPPED_NODE_SHARE else site.stopped
+        site = self._workload.site
+        stopped = set(site.world.names) - set(site.entry_nodes)
+        avoided = set() if self._rng.random() < STOPPED_NODE_SHARE else stopped
         client, nodes = self._rng.choice(
-            [entry for entry in site.clients if not avoided.issuperset(entry[1])]
+            [entry for entry in self._workload.python_clients if not avoided.issuperset(entry[1])]
         )
         bucket = client.bucket(
             BUCKET, bucket_type=self._key.bucket_type, codec=JSON, resolve=resolve
         )
         request = Request(
             step=step,
-            number=site.new_number(),
+            number=self._workload.new_number(),
             nodes=nodes,
             began_s=site.now_s(),
             patience_s=patience_s,
             how=f" patience {patience_s}" if patience_s else "",
-            is_old=site.is_at_old_level,
         )
         self._key.requests.append(request)
         site.world.trace.note_readable_event(f"{step} {request.number} of {self._key.name} begins")

@@ -7,6 +7,7 @@ import asyncio
 from collections import defaultdict
 
 from tests.simulation.swarm.checkers.register import Register
+from tests.simulation.swarm.engine.part import OneOf
 from tests.simulation.swarm.engine.ports import outcome_of
 from tests.simulation.swarm.engine.workload import Workload
 
@@ -50,7 +51,7 @@ class Pipelines(_PlainSets):
     """Each client pipelines SETs of its own keys, and reads single keys."""
 
     name = "pipelines"
-    clients = 2
+    clients = OneOf(1, 1, 2)
 
     async def step(self, client):
         keys = [f"k{client}-{number}" for number in range(16)]

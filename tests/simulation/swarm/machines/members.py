@@ -13,7 +13,7 @@ from dynamo.errors import DynamoError
 from tests.simulation.support.reshaping import change_membership
 
 
-class Site:
+class Members:
     """The machines of a cluster.
 
     Attributes:
@@ -23,7 +23,7 @@ class Site:
 
     def __init__(self, world, plan):
         self._world = world
-        self._rng = world.rng("site")
+        self._rng = world.rng("members")
         self._nodes_min = max(plan.n, 3)
         self.changes = Counter()
         names = iter(world.names)
@@ -31,7 +31,7 @@ class Site:
             for _ in range(count):
                 world.machines[next(names)].settings = {"machine": f"m{number}"}
         if plan.gateway:
-            world.machines[next(names)].settings = {"machine": plan.gateway, "weight": 0}
+            world.add_machine(machine=plan.gateway, weight=0)
         self.finish_move()
 
     def machine_of(self, node):
