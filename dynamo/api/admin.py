@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from dynamo.api.buckets import BucketService
 from dynamo.api.contexts import bind_to_key
+from dynamo.core.buckets.property_settings import require_client_bucket
 from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
@@ -260,6 +261,7 @@ class AdminReports:
 
     async def local_copy_report(self, key: Key) -> LocalCopyReport:
         """This node's own copy of a key, and its hints for it."""
+        require_client_bucket(key[:2])
         stores = self._node.stores
         held = report_local_copy(
             *await stores.engine.steps.run(

@@ -8,6 +8,7 @@ from typing import Final
 from dynamo.core.buckets.ignored_properties import ignored_property_errors
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.buckets.property_registry import type_creation_refusal
+from dynamo.core.buckets.property_settings import SLOTS_TYPE
 from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
 from dynamo.core.queries.query import Completeness, RangeQuery, prefix_query
@@ -50,7 +51,7 @@ class BucketService:
 
     def is_type_active(self, bucket: Bucket) -> bool:
         """Whether the type of a bucket is active."""
-        return self._registry.properties_of(bucket) is not None
+        return bucket.bucket_type != SLOTS_TYPE and self._registry.properties_of(bucket) is not None
 
     async def create_type(
         self, name: bytes, given: Mapping[str, object], *, allow_unknown: bool = False

@@ -26,7 +26,7 @@ class ClientSource:
         descriptor: of the transport's socket; negative if there is none.
         has_more_input: whether the client has sent anything after its current request.
         is_body_arriving: whether the current request has been received only in part.
-        has_read_end_of_input: the event loop has reported that the client closed its side.
+        input_ended_s: when the event loop reported that the client had closed its side.
         resumed_reading_s: when the front end last resumed reading after a pause.
         progressed_s: when a command of a Redis batch last finished while others were still to run.
         wait: the delay of the input that is not answered yet; None if nothing has had to wait.
@@ -49,7 +49,7 @@ class ClientSource:
         "descriptor",
         "has_command_started",
         "has_more_input",
-        "has_read_end_of_input",
+        "input_ended_s",
         "is_body_arriving",
         "link",
         "progressed_s",
@@ -74,7 +74,7 @@ class ClientSource:
         self.descriptor = -1
         self.has_more_input: Callable[[], bool] = _never
         self.is_body_arriving: Callable[[], bool] = _never
-        self.has_read_end_of_input = False
+        self.input_ended_s = math.inf
         self.resumed_reading_s = -math.inf
         self.progressed_s = -math.inf
         self.wait: RequestWait | None = None

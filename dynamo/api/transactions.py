@@ -11,7 +11,7 @@ does not hold up the next winner. The other entries are then only read, to name 
 import dataclasses
 import zlib
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -25,9 +25,7 @@ from dynamo.api.fairness.gate import AdmissionGate
 from dynamo.api.fairness.workloads import SEAT_BYTES, Ticket
 from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.core.bulk.transactions import ENTRIES_MAX, Action
-from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
 from dynamo.core.datatypes.operations import (
     CheckObject,
     ObjectResult,
@@ -56,14 +54,6 @@ from dynamo.node.extensions.transactions.attempt import Operations, Outcomes, Tr
 from dynamo.node.extensions.transactions.router import TransactionRouter
 from dynamo.node.node import Node
 from dynamo.node.requests.scope import RequestScope
-
-LOCKED_BYTES_MAX: Final = 2**26
-"""Each entry may lock, and so rewrite, a stored value of its share of this size.
-
-It may always lock a value that a transaction could have written.
-"""
-
-_LOCKED_VALUE_BYTES_MIN: Final = BYTES_MAX + 2**20
 
 
 class TransactionEntry(NamedTuple):
@@ -120,11 +110,9 @@ class TransactionService:
         Raises:
             BadRequest: an entry is invalid or too large, or its bucket is not consistent.
             AttemptRejected, IdempotencyKeyReused: as for a single write.
-            LevelTooLow: the cluster has not been upgraded.
             RequestError: unless the error is `definite`, all writes take effect or none does.
         """
         node = self._node
-        node.view.require_level(TRANSACTIONS_LEVEL, "a transaction")
         operations = self._operations_of(entries, attempt)
         if not operations:
             return TransactionOutcome([], [])
@@ -149,7 +137,6 @@ class TransactionService:
 
         transaction = Transaction(
             {key: (operation,) for key, operation in operations.items()},
-            value_bytes_max=_locked_bytes_max(len(entries)),
             choose_writes=choose_writes,
             on_changed=stale.add,
             prechecks=prechecks_of(operations),
@@ -184,9 +171,7 @@ class TransactionService:
                 for key, operation in operations.items()
                 if key not in stale
             }
-            transaction = Transaction(
-                checks, value_bytes_max=_locked_bytes_max(len(checks)), on_changed=stale.add
-            )
+            transaction = Transaction(checks, on_changed=stale.add)
             outcomes = await node.transactions.run(transaction, deadline_s - node.ctx.clock_s())
         failed = {
             key for key, [found] in (outcomes or {}).items() if _object_result(found).mismatch
@@ -293,10 +278,6 @@ def require_entry_count(count: int) -> None:
         )
 
 
-def _locked_bytes_max(key_count: int) -> int:
-    return max(LOCKED_BYTES_MAX // key_count, _LOCKED_VALUE_BYTES_MIN)
-
-
 def _object_result(outcome: object) -> ObjectResult:
     assert type(outcome) is Result, "objects are read by updates"
     return unpack_object_result(outcome.packed)
@@ -334,6 +315,7 @@ async def run_when_admitted(
         wait = client.wait if client and ticket.is_write else None
         if wait is not None and (error := wait.late_write_error()):
             raise error
+        transaction.require_wanted()
 
     if client is not None:
         if not ticket.seats:

@@ -28,6 +28,11 @@ EXPIRED_TYPE = "expired"
 Reads hide it, as they hid those values.
 """
 
+PLACEHOLDER_MS = 0
+"""The write time of a *placeholder*: a tombstone of a key that no client has written or deleted.
+
+It holds a transaction's lock, or the record of a failed write. A restore treats its key as missing.
+"""
 
 _ENTRY_BYTES = 4  # about what the encoding of a value adds to each text
 
@@ -126,6 +131,11 @@ class Keep(Struct, frozen=True, array_like=True, cache_hash=True):
 def is_reclaimed(value: Value) -> bool:
     """Whether a value is a tombstone that stands for expired values rather than for a delete."""
     return value.deleted and value.content_type == EXPIRED_TYPE
+
+
+def is_placeholder(value: Value) -> bool:
+    """Whether a value is a tombstone that does not stand for a delete (`PLACEHOLDER_MS`)."""
+    return value.deleted and value.modified_at_ms == PLACEHOLDER_MS and not value.content_type
 
 
 class _Unfrozen:

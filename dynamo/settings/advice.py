@@ -14,7 +14,7 @@ _QUORUMS: Final = ("r", "w", "rw", "pr", "pw", "dw", "node_confirms")
 
 _CHANGES_OF_LEVEL_14: Final = (
     "Redis commands on several keys of an ordered database, such as MULTI, MSET and DEL, will be"
-    " transactions, which need more CPU time and free disk space. If a database does not need"
+    " transactions, which need more CPU time. If a database does not need"
     " atomicity, set its property independent_keys.",
     "The bucket `transactions` of the type `redis` will be reserved, so any objects in it can no"
     " longer be read or dumped. Move them to another bucket first, with release 0.14.0 or earlier.",

@@ -191,7 +191,10 @@ class MerkleTrees(DerivedTable):
         return [trees.shares.get(prefix) if trees else None for trees in loaded]
 
     def track_shared_prefixes(self, prefixes: tuple[bytes, ...]) -> None:
-        """Keep an extra hash tree for each of these key prefixes, which other regions share."""
+        """Keep an extra hash tree for each of these key prefixes, which other regions share.
+
+        A key belongs to the first prefix that it has.
+        """
         if prefixes != self.stored.shared:
             self.stored.shared = prefixes
             self.unload(range(self._partitions))
@@ -343,6 +346,7 @@ class MerkleTrees(DerivedTable):
                 if prefix not in trees.shares:
                     trees.shares[prefix] = HashTree(self._leaves)
                 trees.shares[prefix].toggle_digest(position, toggled)
+                break
         tree = trees.get(n := self.n_of(key))
         if tree is None:
             tree = trees[n] = HashTree(self._leaves)

@@ -163,11 +163,9 @@ def response_precedes_the_applies():
     applying = set()
 
     def wrong(right):
-        async def release(steps, attempt_id, writes, until_s, **options):
-            if "on_applied" not in options:
-                return await right(steps, attempt_id, writes, until_s, **options)
-            applying.add(asyncio.create_task(right(steps, attempt_id, writes, until_s, **options)))
-            return None
+        async def release(*arguments):
+            applying.add(asyncio.create_task(right(*arguments)))
+            return {}
 
         return release
 

@@ -68,9 +68,11 @@ def apply_needs_no_lock():
     """Rule 5. A late apply repeats the writes, or follows the SET that has replaced its lock."""
 
     def wrong(right):
-        def release_lock(held, update, context, apply):
-            held = held or Lock(update.operations[0].attempt_id, at_ms=context.now_ms)
-            return right(held, update, context, apply)
+        def release_lock(state, held, update, context, apply):
+            step = update.operations[0]
+            if not (held or step.applies_own_writes):
+                held = Lock(step.attempt_id, at_ms=context.now_ms)
+            return right(state, held, update, context, apply)
 
         return release_lock
 
@@ -81,8 +83,9 @@ def apply_uses_the_current_time():
     """Rule 5. A value expires between the trial run and the apply."""
 
     def wrong(right):
-        def release_lock(held, update, context, apply):
-            return right(held and replace(held, at_ms=context.now_ms), update, context, apply)
+        def release_lock(state, held, update, context, apply):
+            held = held and replace(held, at_ms=context.now_ms)
+            return right(state, held, update, context, apply)
 
         return release_lock
 
@@ -94,10 +97,10 @@ def every_fifth_apply_is_empty():
     applies = count(1)
 
     def wrong(right):
-        def release_lock(held, update, *others):
+        def release_lock(state, held, update, *others):
             if next(applies) % 5 == 0:
                 update = replace(update, operations=update.operations[:1])
-            return right(held, update, *others)
+            return right(state, held, update, *others)
 
         return release_lock
 

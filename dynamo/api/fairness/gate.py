@@ -96,7 +96,7 @@ class AdmissionGate:
 
     def on_end_of_input(self, client: ClientSource) -> None:
         """Start or reject a client's waiting request, since a later disconnect cannot be seen."""
-        client.has_read_end_of_input = True
+        client.input_ended_s = asyncio.get_running_loop().time()
         self.freezes.check()
         if client.wait is not None:
             client.wait.hurry()

@@ -46,7 +46,7 @@ class WaitingClient(Protocol):
     descriptor: int
     has_more_input: Callable[[], bool]
     is_body_arriving: Callable[[], bool]
-    has_read_end_of_input: bool
+    input_ended_s: float
     resumed_reading_s: float
     check_write: Callable[[], None] | None
     wait: "RequestWait | None"
@@ -334,7 +334,7 @@ def _has_unread_input(client: WaitingClient, transport: asyncio.Transport) -> bo
 
 def has_input_ended(client: WaitingClient) -> bool:
     """Whether a client has closed its side, even if the event loop has not reported that yet."""
-    if client.has_read_end_of_input:
+    if client.input_ended_s < math.inf:
         return True
     if client.transport is None:
         return False

@@ -10,6 +10,7 @@ import copy
 from collections import ChainMap
 from collections.abc import Mapping, MutableMapping
 from dataclasses import replace
+from functools import lru_cache
 from typing import NamedTuple, cast
 
 from dynamo.core.buckets.bucket_changes import (
@@ -33,19 +34,23 @@ from dynamo.core.buckets.property_rules import (
     coerce_properties,
     intended_property_changes,
     type_creation_errors,
+    with_type_defaults,
 )
 from dynamo.core.buckets.property_settings import (
+    LEVEL_14_SLOTS_BUCKET,
     REDIS_TYPE,
-    SLOTS_BUCKET,
+    SLOTS_TYPE,
     InitialProperties,
     ineffective_property_errors,
     initial_properties,
     redis_properties,
+    require_client_bucket,
 )
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
 from dynamo.core.cluster.facts import TYPE, Fact
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, encode_bucket, type_prefix
+from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import BadRequest, CodecError, UnknownBucketType
 
 CHANGED_BUCKETS_MAX = 4096
@@ -146,7 +151,8 @@ class PropertyRegistry:
 
     def properties_of(self, bucket: tuple[bytes, bytes]) -> Properties | None:
         """The properties of a bucket or type; None if the type does not exist or is inactive."""
-        return self._buckets.get(bucket) or self._types.get(bucket[0])
+        found = self._buckets.get(bucket) or self._types.get(bucket[0])
+        return found or (_slot_properties(bucket[1]) if bucket[0] == SLOTS_TYPE else None)
 
     def require_properties(self, bucket_type: bytes, bucket: bytes) -> Properties:
         """The properties of a bucket that a client has named.
@@ -155,9 +161,9 @@ class PropertyRegistry:
             UnknownBucketType: its type is not active.
             BadRequest: the bucket is reserved.
         """
-        if (name := (bucket_type, bucket)) == SLOTS_BUCKET:
-            raise BadRequest("this bucket is reserved for the commit records of transactions")
-        if bucket_type not in self._types:
+        name = bucket_type, bucket
+        if bucket_type not in self._types or name == LEVEL_14_SLOTS_BUCKET:
+            require_client_bucket(name)
             raise UnknownBucketType(bucket_type)
         return self._buckets.get(name) or self._types[bucket_type]
 
@@ -345,7 +351,7 @@ class PropertyRegistry:
     def validate_changes(self, bucket: Bucket, changes: Mapping[str, object]) -> dict[str, str]:
         """Validate changes to a bucket. Returns an error message for each refused property."""
         current = self.properties_of(bucket)
-        if current is None:
+        if current is None or bucket.bucket_type == SLOTS_TYPE:
             return {"": "no_type"}
         changes, _ = _split_unset(bucket, changes)
         is_typed = bucket.bucket_type != DEFAULT_BUCKET_TYPE
@@ -562,6 +568,14 @@ class PropertyRegistry:
             )
         else:
             self._buckets.pop(bucket, None)
+
+
+@lru_cache(maxsize=2 * N_MAX)
+def _slot_properties(bucket: bytes) -> Properties | None:
+    if not (bucket.isdigit() and 0 < int(bucket) <= N_MAX):
+        return None
+    fixed = with_type_defaults({"n_val": int(bucket), "sloppy_quorum": False})
+    return Properties.from_checked(fixed, rw_is_set=False)
 
 
 def type_creation_refusal(name: bytes, reasons: Mapping[str, str]) -> BadRequest:

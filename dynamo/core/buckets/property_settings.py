@@ -9,20 +9,39 @@ from dynamo.core.buckets.property_rules import (
     find_contradictions,
     with_type_defaults,
 )
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, encode_bucket
-from dynamo.errors import ConfigError
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, encode_bucket, type_prefix
+from dynamo.errors import BadRequest, ConfigError
 
 REDIS_TYPE: Final = b"redis"
 """The built-in type whose buckets are the databases of Redis clients."""
 
 SCRIPTS_BUCKET: Final = Bucket(REDIS_TYPE, b"scripts")
 
-SLOTS_BUCKET: Final = Bucket(REDIS_TYPE, b"transactions")
-"""Holds the commit records of transactions (`node/extensions/transactions/`)."""
+SLOTS_TYPE: Final = b"\xfftransactions"
+"""Holds the commit records of transactions (`node/extensions/transactions/`).
 
-SLOTS_PREFIX: Final = encode_bucket(SLOTS_BUCKET)
+The name is not UTF-8, so no type can be configured or created with it. Each of its buckets is named
+after its number of replicas, which never changes.
+"""
+
+LEVEL_14_SLOTS_BUCKET: Final = Bucket(REDIS_TYPE, b"transactions")
+"""Holds the commit records of feature level 14. It is reserved, and never shared with a region."""
+
+LEVEL_14_SLOTS_PREFIX: Final = encode_bucket(LEVEL_14_SLOTS_BUCKET)
+SLOTS_PREFIXES: Final = (type_prefix(SLOTS_TYPE), LEVEL_14_SLOTS_PREFIX)
 
 DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
+
+
+def slots_bucket(replica_count: int) -> Bucket:
+    """The bucket of the commit records with this many replicas; 0 for those of level 14."""
+    return Bucket(SLOTS_TYPE, b"%d" % replica_count) if replica_count else LEVEL_14_SLOTS_BUCKET
+
+
+def require_client_bucket(bucket: tuple[bytes, bytes]) -> None:
+    """Raise `BadRequest` if a client has named a bucket that belongs to the store."""
+    if bucket[0] == SLOTS_TYPE or bucket == LEVEL_14_SLOTS_BUCKET:
+        raise BadRequest("this bucket is reserved for the commit records of transactions")
 
 
 def ineffective_property_errors(bucket: Bucket, given: Mapping[str, object]) -> dict[str, str]:

@@ -14,9 +14,11 @@ import msgspec
 
 from dynamo.core.chunks.chunk import ChunkId, ChunkRef
 from dynamo.core.encoding.codec import (
+    SHORT_LOCK_BYTES_MAX,
     decode_siblings,
     decode_value,
     is_tombstone,
+    lock_of,
     stored_content_bytes,
 )
 from dynamo.core.ids import Actor
@@ -132,7 +134,8 @@ def bytes_with_chunks(encoded: bytes) -> int:
 def content_bytes(state: Siblings) -> int:
     """The space that a key's values and members take, without clocks, stamps and tombstones.
 
-    Unlike the size of the state, it does not grow when something is removed.
+    Unlike the size of the state, it does not grow when something is removed. A lock counts if it is
+    long, which it is only because of the writes that it holds.
     """
     inline_bytes = head_bytes = 0
     for _, value in state.dots():
@@ -142,6 +145,8 @@ def content_bytes(state: Siblings) -> int:
         with suppress(struct.error, IndexError, CodecError):
             if not is_tombstone(value):
                 inline_bytes += stored_content_bytes(value)
+        if (lock_bytes := len(lock_of(value))) > SHORT_LOCK_BYTES_MAX:
+            inline_bytes += lock_bytes
     return inline_bytes + head_bytes
 
 

@@ -28,9 +28,6 @@ PREVIOUS_VERSION: Final = "0.15.0"
 STOP_ALL_NODES: Final = "stop all nodes, then start the new release on each of them"
 """The way forward for a cluster below `LEVEL_MIN`."""
 
-TRANSACTIONS_LEVEL: Final = 14
-"""From this level, commands on several keys of an ordered database are atomic."""
-
 LOCKED_WRITES_LEVEL: Final = 15
 """From this level, each lock of a transaction holds its own writes, and commit records have a
 namespace of their own."""

@@ -79,7 +79,7 @@ from dynamo.core.expiry.restore_entries import without_restore_entries
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.values import Value
+from dynamo.core.values import Value, is_placeholder
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings, join_contexts
 
 
@@ -130,6 +130,8 @@ def restore_decoded(
     held = live.stored
     if not old.shown:
         return "expired", None
+    if live.is_placeholder:
+        return "restored", replace_with_dumped(dumped, held)
     if held.is_empty or (
         covers(dumped.version_vector(), live.seen) and not covers(live.seen, old.seen)
     ):
@@ -205,6 +207,11 @@ class DecodedState(Struct, frozen=True):
         return DecodedState(
             state, values, shown, content if all(v.datatype_state for v in shown) else None, seen
         )
+
+    @property
+    def is_placeholder(self) -> bool:
+        """Whether the key is stored although no client has written or deleted it."""
+        return bool(self.values) and all(map(is_placeholder, self.values))
 
     @property
     def written_ms(self) -> int:

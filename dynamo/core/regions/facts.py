@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_PREFIX
 from dynamo.core.cluster.facts import REGIONS, Fact, newer_fact
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -187,6 +188,8 @@ class RegionFacts:
         Raises:
             NotReady: it is fenced (`fences.py`), or this region is still receiving its first copy.
         """
+        if key.startswith(LEVEL_14_SLOTS_PREFIX):
+            return
         for prefix, reason in self.fenced.items():
             if key.startswith(prefix):
                 raise NotReady(reason)

@@ -17,6 +17,7 @@ from typing import Annotated, Final, Literal, NewType, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_PREFIX
 from dynamo.core.cluster.facts import REGIONS, Fact
 from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import Conflicts
@@ -218,7 +219,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
 
     def share_of(self, key: bytes) -> Share | None:
         """The `Share` that covers an encoded key or bucket; None if it is not shared."""
-        if key.startswith(self.prefixes):
+        if key.startswith(self.prefixes) and not key.startswith(LEVEL_14_SLOTS_PREFIX):
             for share in self.shares.values():
                 if key.startswith(share.prefix):
                     return share

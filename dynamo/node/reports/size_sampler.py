@@ -17,6 +17,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from dynamo.core.buckets.property_settings import SLOTS_PREFIXES
 from dynamo.core.chunks.chunk import CHUNK_ID_BYTES
 from dynamo.core.chunks.heads import bytes_with_chunks
 from dynamo.core.ids import bucket_and_type_prefixes, decode_bucket
@@ -140,6 +141,8 @@ class BucketSizeSampler:
         chunked = await self._list_chunked_collections()
         sizes = []
         for bucket in sorted({bucket for bucket, _ in sampled}.union(large.usages, chunked.usages)):
+            if bucket.startswith(SLOTS_PREFIXES):
+                continue
             usage = sampled[bucket, _Kind.SMALL]
             usage.add(large.estimate(bucket, sampled[bucket, _Kind.LARGE]))
             usage.add(chunked.estimate(bucket, sampled[bucket, _Kind.CHUNKED]))

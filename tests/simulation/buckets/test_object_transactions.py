@@ -371,6 +371,24 @@ def test_dump_omits_locks_and_undelete_waits_for_them(monkeypatch):
         assert await N3.values("a", "b") == ["new", "new"]
 
 
+@pytest.mark.parametrize("has_idempotency_key", [False, True])
+def test_failed_transaction_does_not_keep_a_missing_key_from_being_restored(has_idempotency_key):
+    dumps = []
+
+    @story()
+    async def _(world):
+        await N1.transact(put("a", "dumped"))
+        dumps.append(await take_dump(world))
+
+    @story(replace(THREE, cluster=ClusterConfig(name="other", bucket_types=TYPES)))
+    async def _(world):
+        await N1.transact(put("b", "taken"))
+        headers = retry_headers(world)(1) if has_idempotency_key else ()
+        assert (await N1.transact(put("a", "x"), put("b", "x"), headers=headers)).status == 412
+        await restore_dump(world, dumps[0])
+        assert await N2.values("a") == ["dumped"]
+
+
 def test_value_that_looks_like_a_lock_is_not_one():
     @story()
     async def _(_world):

@@ -3,11 +3,12 @@
 import asyncio
 from dataclasses import replace
 from itertools import cycle, pairwise
+from random import Random
 
 import pytest
 
 from chaos.simulation.world import until
-from dynamo.core.buckets.property_settings import SLOTS_PREFIX
+from dynamo.core.buckets.property_settings import SLOTS_PREFIXES
 from dynamo.core.datatypes.locks import has_any_lock, slot_in, without_locks
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key
@@ -48,7 +49,7 @@ def commit_records(world):
         slot_in(decode_siblings(node.stores.objects.get(key))).writes
         for node in world.running_nodes()
         for row in node.stores.engine.keys(Table.OBJECTS, b"", None, 10_000)
-        if (key := row[PARTITION_BYTES:]).startswith(SLOTS_PREFIX)
+        if (key := row[PARTITION_BYTES:]).startswith(SLOTS_PREFIXES)
     ]
 
 
@@ -118,34 +119,37 @@ def fill_disks(world):
         machine.disk.bytes_max = machine.disk.held_bytes
 
 
-def test_full_disks_apply_a_committed_transaction_and_allow_only_deletes(monkeypatch):
+@pytest.mark.parametrize("has_committed", [False, True])
+def test_full_disks_finish_a_locked_transaction_and_allow_only_deletes(monkeypatch, has_committed):
     text = "".join(map(str, range(2000)))
 
     @story(excused=["failed to store a write"])
     async def _(world, first, second, _third):
         mset = [f"MSET a {text} b {text}"]
-        task, driver = await stalled(monkeypatch, world, first, mset, has_committed=True)
+        task, driver = await stalled(monkeypatch, world, first, mset, has_committed=has_committed)
         await asyncio.sleep(0.1)
         fill_disks(world)
         driver.set()
         assert await task == ["OK"]
+        fill_disks(world)
         [refusal] = await send(world, second, f"MSET c {text} d {text}")
         assert refusal.startswith("OOM")
         assert await send(world, second, "MGET a b c d") == [[text, text, None, None]]
         assert await send(world, second, "DEL a b", "EXISTS a b") == [2, 0]
 
 
-def test_large_transaction_is_refused_unless_its_record_leaves_room_for_its_writes():
-    text = "".join(map(str, range(20_000)))
+@pytest.mark.parametrize(("room", "reply"), [(4, "OK"), (0.5, "OOM")])
+def test_large_transaction_needs_little_more_space_than_its_values(room, reply):
+    text = Random(0).randbytes(100_000).hex()
 
-    @story()
+    @story(excused=["failed to store a write"])
     async def _(world, first, *_others):
         for machine in world.machines.values():
-            machine.disk.bytes_max = machine.disk.held_bytes + 10 * len(text)
+            machine.disk.bytes_max = machine.disk.held_bytes + int(room * len(text))
         await asyncio.sleep(3)
-        [refusal] = await send(world, first, ("MSET", "a", text, "b", text))
-        assert refusal.startswith("OOM")
-        assert await send(world, first, "MSET c 1 d 2", "MGET a b c") == ["OK", [None, None, "1"]]
+        [answer] = await send(world, first, ("MSET", "a", text, "b", text))
+        assert answer.startswith(reply)
+        assert await send(world, first, "EXISTS a b") == [2 if reply == "OK" else 0]
 
 
 def test_transactions_succeed_wherever_their_keys_have_a_majority():
@@ -231,7 +235,7 @@ def test_reader_locks_all_its_keys_after_a_conflict(monkeypatch):
 
     async def refuse_first_attempt(attempt, keys, *, waits):
         if keys and attempt is validated[0]:
-            raise LockConflict(keys)
+            raise LockConflict("held", keys)
         locked.extend(key.key for key in keys)
         await take_locks(attempt, keys, waits=waits)
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from chaos.simulation.world import World
-from dynamo.core.buckets.property_settings import SLOTS_BUCKET, SLOTS_PREFIX
+from dynamo.core.buckets.property_settings import SLOTS_PREFIXES
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import Key, NodeId, decode_key, encode_key
 from dynamo.core.merkle import digest_of
@@ -100,14 +100,14 @@ def unswept(world):
 
 def transaction_slots(world: World, n: int) -> list[Key]:
     """The keys that transactions have created for their commit records, if they have N replicas."""
-    if next(world.running_nodes()).view.properties.properties_of(SLOTS_BUCKET).n_val != n:
-        return []
+    properties_of = next(world.running_nodes()).view.properties.properties_of
     stored = (
         place[PARTITION_BYTES:]
         for node in world.running_nodes()
         for place in node.stores.engine.keys(Table.OBJECTS, b"", None, 10**6)
     )
-    return [decode_key(key) for key in stored if key.startswith(SLOTS_PREFIX)]
+    slots = [decode_key(key) for key in stored if key.startswith(SLOTS_PREFIXES)]
+    return [slot for slot in slots if properties_of(slot[:2]).n_val == n]
 
 
 def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:

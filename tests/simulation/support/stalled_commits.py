@@ -1,4 +1,4 @@
-"""Stops the driver of a transaction while it holds all its locks."""
+"""Stops the driver of a transaction between two of its steps."""
 
 import asyncio
 
@@ -22,4 +22,20 @@ def stall_next_commit(monkeypatch, *, has_committed):
         return result or await write_record(*arguments)
 
     monkeypatch.setattr(TransactionAttempt, "write_record", stall)
+    return has_stopped, may_continue
+
+
+def stall_next_step(monkeypatch, name):
+    """Stop the next transaction before a method of its attempt. Returns the same two events."""
+    step = getattr(TransactionAttempt, name)
+    has_stopped = asyncio.Event()
+    may_continue = asyncio.Event()
+
+    async def stall(*arguments, **options):
+        monkeypatch.setattr(TransactionAttempt, name, step)
+        has_stopped.set()
+        await may_continue.wait()
+        return await step(*arguments, **options)
+
+    monkeypatch.setattr(TransactionAttempt, name, stall)
     return has_stopped, may_continue

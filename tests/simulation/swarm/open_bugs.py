@@ -25,22 +25,7 @@ class OpenBug:
         return plan.names.issuperset(self.parts) and re.search(self.pattern, str(violation))
 
 
-_TIMED_OUT = "^(stays unavailable|unlocked|unavailable): .*(timed out|not enough time|no re)"
-
-OPEN_BUGS = (
-    OpenBug("a dump can hold part of a transaction", "^restored total: ", ("dump",)),
-    OpenBug("a full cache refuses an MSET", "^unavailable: key cache MSET: OOM", ("cache",)),
-    OpenBug("timers defeat transactions on slow links", _TIMED_OUT, ("slow-links",)),
-    OpenBug("timers defeat transactions on uneven links", _TIMED_OUT, ("uneven-links",)),
-    OpenBug(
-        "pipelined SETs block keys that have a majority",
-        "^unavailable: key pipelines .*timed out.*faults: (?!none)",
-        ("pipelines",),
-    ),
-    OpenBug("a MULTI takes effect after the DEL that cancels it", "^cancelled: "),
-    OpenBug("a MULTI commits after its client has given up", "^abandoned: "),
-    OpenBug("a read keeps a key from being restored", "^restore: .*conflict", ("dump",)),
-)
+OPEN_BUGS = (OpenBug("a dump can hold part of a transaction", "^restored total: ", ("dump",)),)
 
 
 def set_aside(result, plan):

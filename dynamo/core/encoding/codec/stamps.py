@@ -16,7 +16,9 @@ STAMPED: Final = 0xC4
 """The first byte of a stamped data type state. The stamp's length and the stamp follow."""
 
 LOCK_START: Final = b"\xc5L"
-"""Precedes a lock's length and the lock. It follows a data type's stamp, or an object's version."""
+"""Begins a lock (`frame_lock`). It follows a data type's stamp, or an object's version."""
+
+SHORT_LOCK_BYTES_MAX: Final = 255
 
 may_have_lock = re.compile(rb"(?!\0\0\0[\0-\x5f])|.{0,160}" + LOCK_START, re.DOTALL).match
 """A quick test of an encoded value. It is false for nearly all with a short header and no lock."""
@@ -84,6 +86,23 @@ def stamp_of(value: Encoded, at: int = 0) -> bytes:
         return b""
 
 
+def frame_lock(lock: bytes) -> bytes:
+    """A lock with its marker and length. A long one has the length 0, and then a 32-bit length."""
+    if len(lock) <= SHORT_LOCK_BYTES_MAX:
+        return b"%b%c%b" % (LOCK_START, len(lock), lock)
+    return b"%b\0%b%b" % (LOCK_START, pack_length(len(lock)), lock)
+
+
+def lock_span(data: Encoded, at: int) -> tuple[int, int]:
+    """The offsets of the lock whose frame begins at `at`; `at` twice if no frame begins there."""
+    start = at + len(LOCK_START) + 1
+    if data[at : start - 1] != LOCK_START or len(data) < start:
+        return at, at
+    if size := data[start - 1]:
+        return start, start + size
+    return start + U32_BYTES, start + U32_BYTES + int.from_bytes(data[start : start + U32_BYTES])
+
+
 def lock_of(value: Encoded) -> bytes:
     """The encoded lock (`datatypes/locks.py`) of an encoded value, or b"". Never raises."""
     if not (stamp := stamp_of(value)):
@@ -91,32 +110,30 @@ def lock_of(value: Encoded) -> bytes:
     at = U32_BYTES + length_at(value)[0] + 2 + len(stamp)
     if value[at : at + 1] == _VERSION_START:
         return _lock_in_object(value)
-    if value[at : at + 2] != LOCK_START or len(value) <= at + 2:
-        return b""
-    return bytes(value[at + 3 : at + 3 + value[at + 2]])
+    start, end = lock_span(value, at)
+    return bytes(value[start:end])
 
 
 def _lock_in_object(value: Encoded) -> bytes:
     state = U32_BYTES + length_at(value)[0]
-    at = state + ORDER_BYTES
-    if value[at : at + 2] != LOCK_START or len(value) <= at + 2:
+    start, end = lock_span(value, state + ORDER_BYTES)
+    if start == end:
         return b""
-    end = at + 3 + value[at + 2]
     try:  # without a lock or a ledger, these bytes are the start of a client's body
         state_bytes = decode_head(bytes(value[U32_BYTES:state]))[-2]
     except CodecError:
         return b""
-    return bytes(value[at + 3 : end]) if end <= state + state_bytes else b""
+    return bytes(value[start:end]) if end <= state + state_bytes else b""
 
 
 def without_lock(value: Encoded) -> Encoded:
     """A valid encoded value without its lock."""
-    if not (lock := lock_of(value)):
+    if not lock_of(value):
         return value
     state = U32_BYTES + length_at(value)[0]
     *fields, state_bytes, deleted = decode_head(bytes(value[U32_BYTES:state]))
     start = state + (ORDER_BYTES if consistent_version_of(value) else 2 + value[state + 1])
-    size = len(LOCK_START) + 1 + len(lock)
+    size = lock_span(value, start)[1] - start
     head: bytes = pack_head((*fields, state_bytes - size, deleted))
     return b"".join((pack_length(len(head)), head, value[state:start], value[start + size :]))
 
@@ -139,7 +156,7 @@ def with_stamp_and_version(
 ) -> bytes:
     """Set the stamp, version, ledger and lock of a valid value, for a consistent bucket."""
     if lock:
-        ledger = b"%b%c%b%b" % (LOCK_START, len(lock), lock, ledger)
+        ledger = frame_lock(lock) + ledger
     head_end = U32_BYTES + length_at(value)[0]
     *fields, state_bytes, deleted = decode_head(bytes(value[U32_BYTES:head_end]))
     head: bytes = pack_head((*fields, ORDER_BYTES + len(ledger), deleted))
@@ -166,8 +183,8 @@ def ledger_of(value: Encoded) -> bytes:
     state_bytes = decode_head(bytes(value[U32_BYTES:start]))[-2]
     if state_bytes <= ORDER_BYTES or not version_in(bytes(value[start : start + ORDER_BYTES])):
         return b""
-    rest = bytes(value[start + ORDER_BYTES : start + state_bytes])
-    return rest[3 + rest[2] :] if rest[:2] == LOCK_START and len(rest) > 2 else rest
+    _, lock_end = lock_span(value, start + ORDER_BYTES)
+    return bytes(value[lock_end : start + state_bytes])
 
 
 def version_in(state: bytes) -> Dot | None:

@@ -27,7 +27,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.buckets.property_settings import SLOTS_PREFIX
+from dynamo.core.buckets.property_settings import SLOTS_PREFIXES
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.datatypes.locks import without_locks
@@ -219,7 +219,7 @@ class DumpReader:
                     if key < (start := self._generation_start(key)):
                         # The bucket's first key was flushed, but newer keys may follow it.
                         pending.append((node, replace(first, bucket=start)))
-                    elif not key.startswith(SLOTS_PREFIX):
+                    elif not key.startswith(SLOTS_PREFIXES):
                         bucket = decode_bucket(bucket_and_type_prefixes(key)[0])
                         candidates -= {bucket, Bucket(bucket_type, b"")}
         return unheard
@@ -316,7 +316,7 @@ class DumpReader:
             for key in listed
             if key.startswith(prefix)
             and bucket_and_type_prefixes(key)[1][1:] in bucket_types
-            and not key.startswith(SLOTS_PREFIX)
+            and not key.startswith(SLOTS_PREFIXES)
         )
         return sorted(selected, key=merge_sort_key), holders, until
 

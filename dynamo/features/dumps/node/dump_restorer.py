@@ -20,6 +20,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_settings import SLOTS_TYPE
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.preference_list import PreferenceList
@@ -318,7 +319,7 @@ class DumpRestorer:
     def _group(self, key: bytes, request: RestoreKeysRequest, own: DumpOrigin) -> _RestoreGroup:
         bucket_type, bucket, _ = decode_key(key)
         properties = self._view.properties.properties_of((bucket_type, bucket))
-        if properties is None:
+        if properties is None or bucket_type == SLOTS_TYPE:
             raise UnknownBucketType(bucket_type)
         # A restore keeps no hints and cannot warn about a key, so it requires the built-in `dw`.
         write = properties.write_quorum()

@@ -126,7 +126,8 @@ def _restore(old: DecodedState, live: DecodedState, rules: RestoreRules) -> tupl
     elif outcome == "restored" and live.shown:
         verdict = "updated"
     elif outcome == "restored":
-        verdict = "created" if live.stored.is_empty and not is_known else "undeleted"
+        is_missing = live.stored.is_empty or live.is_placeholder
+        verdict = "created" if is_missing and not is_known else "undeleted"
     elif outcome == "deleted" and live.shown:
         verdict = "recreated"
     elif outcome == "conflict" and rules.replace:

@@ -19,7 +19,7 @@ from dynamo.api.objects import ObjectService
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.api.transactions import run_when_admitted
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
+from dynamo.core.cluster.levels import LOCKED_WRITES_LEVEL
 from dynamo.core.datatypes.bulk import extra_timeout_s
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.members.chunked import is_chunked
@@ -44,8 +44,9 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.ids import Key
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutcomeUnknown, RequestError
+from dynamo.features.redis.api.patience import OVERTIME_S_MAX, ClientPatience
 from dynamo.features.redis.api.read_order import ReadRounds
-from dynamo.node.extensions.transactions import driver
+from dynamo.node.extensions.transactions import queue
 from dynamo.node.extensions.transactions.attempt import Operations as Operations
 from dynamo.node.extensions.transactions.attempt import Outcomes as Outcomes
 from dynamo.node.extensions.transactions.attempt import Transaction
@@ -54,7 +55,7 @@ from dynamo.node.node import Node
 from dynamo.node.requests.phases import ENDED
 from dynamo.node.requests.scope import RequestScope
 
-TRANSACTION_KEYS_MAX: Final = driver.KEYS_MAX
+TRANSACTION_KEYS_MAX: Final = queue.KEYS_MAX
 
 _ONLY_READ: Final = (READ_KEY,)
 _MEMBER_BYTES: Final = 256  # memory overhead of each decoded member or field
@@ -153,13 +154,17 @@ class OperationRunner:
 
     def has_transactions(self, database: tuple[bytes, bytes]) -> bool:
         """Whether `run_atomic` can be used in a database, whatever its `independent_keys`."""
-        return database in self._modes.ordered and self._view.level >= TRANSACTIONS_LEVEL
+        return database in self._modes.ordered
+
+    @property
+    def can_fail_by_key(self) -> bool:
+        """Whether `run_atomic` accepts `on_key_failed` at the cluster's feature level."""
+        return self._view.level >= LOCKED_WRITES_LEVEL
 
     def require_transactions(self, database: tuple[bytes, bytes], feature: str) -> None:
         """Raise an error that names the remedy, unless the database `has_transactions`."""
         if database not in self._modes.ordered:
             raise BadRequest(f"{feature} {NEEDS_ORDER}")
-        self._view.require_level(TRANSACTIONS_LEVEL, feature)
 
     async def run_atomic(
         self,
@@ -168,10 +173,10 @@ class OperationRunner:
         memory: AnswerMemoryReservation,
         input_bytes: int | None = None,
         decide: Callable[[Outcomes], Operations | None] | None = None,
-        prepare_s_max: float = math.inf,
-        value_bytes_max: int | None = None,
+        locked_bytes_max: float = math.inf,
+        on_key_failed: Callable[[Key, DynamoError], None] | None = None,
     ) -> Outcomes | None:
-        """Run operations on several keys as one transaction; see `TransactionDriver.run`.
+        """Run operations on several keys as one transaction; see `TransactionQueue.run`.
 
         Admission control may delay it only before it takes its first lock. `input_bytes` is as for
         `run`.
@@ -190,13 +195,17 @@ class OperationRunner:
             memory.shrink_to(held_bytes + size_bytes)
             memory.add(held_bytes + size_bytes - memory.size_bytes)
 
+        patience = ClientPatience(client, timeout_s)
         transaction = Transaction(
             operations,
             decide,
             self._read_for_transaction,
             reserve,
-            prepare_s_max=prepare_s_max,
-            value_bytes_max=value_bytes_max,
+            require_wanted=patience.require_client,
+            confirm=patience.confirm,
+            overtime_s_max=OVERTIME_S_MAX,
+            locked_bytes_max=locked_bytes_max,
+            on_key_failed=on_key_failed,
         )
         try:
             if waiting_client is not None:

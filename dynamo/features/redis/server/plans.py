@@ -1,5 +1,6 @@
 """Runs the key operations (`CommandPlan`) of several commands as one batch, and renders replies."""
 
+import math
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, groupby, repeat
 from operator import itemgetter
@@ -32,9 +33,9 @@ from dynamo.features.redis.server.commands.command import TIMEOUT_S, RedisClient
 from dynamo.features.redis.server.failures import error_reply_for
 
 REPLACED_BYTES_MAX: Final = 32 * 2**20
-"""An MSET or DEL runs key by key if a stored value exceeds this size divided by its key count.
+"""A DEL runs key by key if it has large values, and all of them together exceed this size.
 
-A lock rewrites its value, so a transaction could take much longer than the command's timeout.
+A lock rewrites its value, so a transaction would take much longer, and need more free space.
 """
 
 _DECLINED: Final[dict[Atomicity, Reply]] = {Atomicity.WATCHED: NO_ARRAY, Atomicity.ALL_OR_NONE: 0}
@@ -102,13 +103,13 @@ async def _run_transaction(
         by_key.setdefault(key, []).append(operation)
     steps = list(by_key.items())
     decide = _require_every_write if plan.atomicity is Atomicity.ALL_OR_NONE else None
-    is_optional_write = plan.atomicity is Atomicity.PREFERRED and may_write(plan)
-    value_bytes_max = REPLACED_BYTES_MAX // len(steps) if is_optional_write else None
+    may_run_by_key = _only_deletes(plan) and not _must_be_atomic(plan)
+    locked_bytes_max = REPLACED_BYTES_MAX if may_run_by_key else math.inf
     try:
         for database in sorted({key[:2] for key in by_key}):
             operations.require_transactions(database, _FEATURES[plan.atomicity])
         outcomes = await operations.run_atomic(
-            by_key, TIMEOUT_S, client.memory, input_bytes, decide, value_bytes_max=value_bytes_max
+            by_key, TIMEOUT_S, client.memory, input_bytes, decide, locked_bytes_max
         )
     except DynamoError as error:
         if not _must_be_atomic(plan) and _may_succeed_key_by_key(error, plan):
@@ -126,8 +127,12 @@ def _require_every_write(outcomes: Outcomes) -> Operations | None:
 def _may_succeed_key_by_key(error: DynamoError, plan: CommandPlan) -> bool:
     """Whether the keys do not fit in a transaction, or a full disk refuses the locks of a DEL."""
     if isinstance(error, OutOfSpace) and error.definite:
-        return all(type(operation) is Delete for _, operation in plan.steps)
+        return _only_deletes(plan)
     return isinstance(error, NotAtomic)
+
+
+def _only_deletes(plan: CommandPlan) -> bool:
+    return all(type(operation) is Delete for _, operation in plan.steps)
 
 
 async def _run_by_key(

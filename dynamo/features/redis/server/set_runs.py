@@ -1,12 +1,13 @@
-"""Writes a *run* of consecutive plain SETs on one connection as one transaction.
+"""Writes a *run* of consecutive plain SETs on one connection together.
 
 A connection's writes take effect in order, so each would wait for the quorum and the disk commit of
-the one before. A transaction keeps that order with a few round trips for all of them, because its
-writes take effect together. It writes each key twice, so a short run is cheaper one at a time.
+the one before. A run keeps that order with a few round trips for all of them: it locks all its keys
+as a transaction does, and then writes them. That writes each key twice, so a short run is cheaper
+one at a time.
 
-The client did not ask for atomicity, and each SET must succeed or fail by itself. So if the
-transaction fails without effect, for example because one key lacks a majority, its SETs run one at
-a time.
+The client did not ask for atomicity, and each SET must succeed or fail by itself. So a run has no
+commit record, and no key depends on the replicas of another. If it cannot lock all its keys, its
+SETs run one at a time.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ from dynamo.api.client_source import ClientSource
 from dynamo.api.fairness.waits import has_input_ended, wait_of
 from dynamo.core.datatypes.operations import Operation, is_plain_set
 from dynamo.core.ids import Key
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, OutcomeUnknown
 from dynamo.features.redis.api.operations import Operations, Outcomes
 from dynamo.features.redis.rules.command import CommandPlan
 from dynamo.features.redis.rules.replies import Reply
@@ -34,11 +35,8 @@ SETS_MAX: Final = 128
 
 _LOAD_MEMORY_S: Final = 1.0
 
-_PREPARE_S_MAX: Final = 1.0
-"""How long a transaction that cannot lock its keys may delay the separate SETs that replace it."""
-
 _SET_BYTES_MAX: Final = 32 * 1024
-"""A transaction stores its values twice, which costs more for larger ones than it saves."""
+"""A run sends its values twice, which costs more for larger ones than it saves."""
 
 
 def may_include(name: str, plan: CommandPlan, size_bytes: int) -> bool:
@@ -54,6 +52,7 @@ def is_possible(client: RedisClient) -> bool:
     """
     return (
         client.redis.operations.has_transactions(client.database)
+        and client.redis.operations.can_fail_by_key
         and client.redis.databases.has_linearizable_reads(client.database)
         and not client.redis.databases.has_independent_keys(client.database)
     )
@@ -102,6 +101,7 @@ async def write(
 
     if has_input_ended(source):
         return None
+    errors: dict[Key, DynamoError] = {}
     try:
         outcomes = await client.redis.operations.run_atomic(
             operations,
@@ -109,12 +109,17 @@ async def write(
             client.memory,
             input_bytes,
             check_client,
-            prepare_s_max=_PREPARE_S_MAX,
-            value_bytes_max=REPLACED_BYTES_MAX // len(operations),
+            REPLACED_BYTES_MAX,
+            errors.__setitem__,
         )
     except DynamoError as error:
         return None if error.definite else [failure_reply(client, error) for _ in run]
     if outcomes is None:
         return None
     rest = {key: iter(some) for key, some in outcomes.items()}
-    return [plan.render([next(rest[plan.steps[0][0]])]) for plan in run]
+    return [
+        failure_reply(client, OutcomeUnknown(str(errors[key])))
+        if (key := plan.steps[0][0]) in errors
+        else plan.render([next(rest[key])])
+        for plan in run
+    ]

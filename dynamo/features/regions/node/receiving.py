@@ -9,6 +9,7 @@ brings a state to a replica that was down.
 from collections import defaultdict
 from collections.abc import Callable
 
+from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_PREFIX
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, ChunksMissing, DynamoError
 from dynamo.features.regions.messages.requests import RegionPut, RegionStored
@@ -43,7 +44,16 @@ def store_states_from_region(
         raise BadRequest(f"page must contain between 1 and {KEYS_MAX} keys, with one state per key")
     quorums = write_quorums_of(view, page.keys)
     positions = defaultdict[NodeId, list[int]](list)
-    for position, quorum in enumerate(quorums):
+    # Release 0.15.0 sends its commit records, which are acknowledged but not stored.
+    wanted = {
+        position: quorum
+        for position, quorum in enumerate(quorums)
+        if not page.keys[position].startswith(LEVEL_14_SLOTS_PREFIX)
+    }
+    if not wanted:
+        incoming.respond(RegionStored(0, []) if page.is_timed else DONE)
+        return
+    for position, quorum in wanted.items():
         for node in filter(view.reachable.__contains__, quorum.primaries):
             positions[node].append(position)
     if not positions:
@@ -60,7 +70,7 @@ def store_states_from_region(
                 too_few_primaries_error(services.local.config.name) if unstored else DONE
             )
 
-    storing = _Confirmations(dict(positions), quorums, on_end)
+    storing = _Confirmations(dict(positions), wanted, on_end)
     lack_chunks = storing.lack_chunks
     services.stores.objects.chunks.cache.receive(page.chunks, passes_on_from=incoming.node)
     timeout_s = incoming.deadline_s - began_s
@@ -83,12 +93,12 @@ class _Confirmations:
     def __init__(
         self,
         positions: dict[NodeId, list[int]],
-        quorums: list[KeyWriteQuorum],
+        quorums: dict[int, KeyWriteQuorum],
         on_end: Callable[[list[int]], None],
     ) -> None:
         self.lack_chunks: set[int] = set()
         self._positions = positions
-        self._open = {at: (quorum, set[NodeId]()) for at, quorum in enumerate(quorums)}
+        self._open = {at: (quorum, set[NodeId]()) for at, quorum in quorums.items()}
         self._on_end: Callable[[list[int]], None] | None = on_end
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:

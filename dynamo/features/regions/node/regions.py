@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_PREFIX
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
@@ -170,7 +171,10 @@ class RegionReplication:
 
     def _follow_config(self) -> None:
         region_config = self._local.config
-        self._stores.trees.track_shared_prefixes(region_config.prefixes)
+        prefixes = region_config.prefixes
+        if LEVEL_14_SLOTS_PREFIX.startswith(prefixes):  # keeps them out of their type's tree
+            prefixes = (LEVEL_14_SLOTS_PREFIX, *prefixes)
+        self._stores.trees.track_shared_prefixes(prefixes)
         self._stores.objects.on_written = self.channels.enqueue if region_config.shares else None
         for tasks in self.channels.match_streams_to_config():
             self._tasks.spawn(tasks.close(), "closing a channel")

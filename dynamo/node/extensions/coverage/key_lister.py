@@ -31,7 +31,7 @@ from functools import partial
 from itertools import filterfalse
 from typing import Any, Protocol
 
-from dynamo.core.buckets.property_settings import SLOTS_BUCKET
+from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_BUCKET
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import ReadResult
@@ -331,7 +331,8 @@ class KeyLister(Part):
         coverage = self.new_context(
             prefix, quorum, conflicts, timeout_s, completeness, buckets_only=True
         )
-        listed = {SLOTS_BUCKET.bucket} if bucket_type == SLOTS_BUCKET.bucket_type else set()
+        hidden_type, hidden = LEVEL_14_SLOTS_BUCKET
+        listed = {hidden} if bucket_type == hidden_type else set()
         with self.limit_concurrency():
             await wait_for_hints(coverage)
             for scan in self._scans(coverage):

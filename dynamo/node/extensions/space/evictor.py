@@ -26,7 +26,7 @@ from functools import partial
 from typing import TypeVar
 
 from dynamo.core.buckets.eviction import EvictionPolicy
-from dynamo.core.buckets.property_settings import SLOTS_PREFIX
+from dynamo.core.buckets.property_settings import SLOTS_PREFIXES
 from dynamo.core.chunks.heads import bytes_with_chunks
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, NodeId
@@ -119,7 +119,7 @@ class Evictor:
         return await commits.any_stored()
 
     def _may_evict(self, victim: Victim, state: bytes, by_ms: int, *, evicts_small: bool) -> bool:
-        if victim.key.startswith(SLOTS_PREFIX) or self.is_locked(victim.key, state):
+        if victim.key.startswith(SLOTS_PREFIXES) or self.is_locked(victim.key, state):
             return False
         at_ms = death_ms(state)
         if at_ms is not None and at_ms <= max(by_ms, 0):

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Final, NamedTuple
 
 from dynamo.core.buckets.eviction import EvictionPolicy
-from dynamo.core.buckets.property_settings import REDIS_TYPE, SLOTS_PREFIX
+from dynamo.core.buckets.property_settings import REDIS_TYPE, SLOTS_PREFIXES
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.ids import bucket_and_type_prefixes, decode_key
 from dynamo.core.objects.dead_keys import death_ms
@@ -253,7 +253,7 @@ class VictimSelector:
             if (key := self._key_at(storage_key)) is None:
                 continue
             is_random = eviction_policy_of(self._view, key) is EvictionPolicy.ALLKEYS_RANDOM
-            if not is_random or key.startswith(SLOTS_PREFIX):
+            if not is_random or key.startswith(SLOTS_PREFIXES):
                 bucket = partition_prefix(partition) + bucket_and_type_prefixes(key)[0]
                 if len(bucket) < CUT_BYTES:
                     after = prefix_range_end(bucket) or storage_key

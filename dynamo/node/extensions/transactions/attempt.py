@@ -2,12 +2,13 @@
 
 import asyncio
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.cluster.levels import LOCKED_WRITES_LEVEL
 from dynamo.core.datatypes.locks import is_held_by, unpack_operations, visible_lock
 from dynamo.core.datatypes.operations import (
     Lock,
@@ -16,6 +17,7 @@ from dynamo.core.datatypes.operations import (
     ReadKey,
     ReadResult,
     Refusal,
+    ReleaseLock,
     Script,
     SlotState,
     SwapSlot,
@@ -30,7 +32,13 @@ from dynamo.core.ids import Key
 from dynamo.core.versioning.siblings import Context, Siblings
 from dynamo.errors import DynamoError, NotAtomic, OutcomeUnknown
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.transactions.requests import PAUSE_S_MAX, StepRunner
+from dynamo.node.extensions.transactions.liveness import PATIENCE_S_MIN, Liveness
+from dynamo.node.extensions.transactions.requests import (
+    LARGE_BYTES,
+    PAUSE_S_MAX,
+    StepRunner,
+    StoredSizes,
+)
 from dynamo.node.extensions.transactions.slots import Slot, SlotPool
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
@@ -42,8 +50,13 @@ Outcomes: TypeAlias = dict[Key, Sequence[Outcome]]
 Read: TypeAlias = Callable[[Key, Sequence[Operation], float], KeyRequest[tuple[ReadResult, int]]]
 """Makes a linearizable read of a key, given a timeout. Its result includes its size in bytes."""
 
+ASK_AFTER_MS: Final = 250
+ABORT_AFTER_MS: Final = 1500
+"""The age of a lock at which a waiter asks its driver or, below feature level 15, aborts it."""
+
 _REREADS_MAX: Final = 3
 _REREADS_S_MAX: Final = 0.25
+_VALIDATIONS_MAX: Final = _REREADS_MAX + 5
 
 _HANDOVER_PAUSES_S: Final = (0.005, 0.02)
 """An attempt that has waited for one key gives that key's last holder time to unlock the others."""
@@ -59,11 +72,15 @@ class Transaction(Struct, frozen=True):
         read: reads keys without their coordinator. By default they are read by ordered updates.
         reserve: is told the total size of the outcomes, and raises if there is no memory for them.
         require_wanted: raises if the client has given up. It is called until the commit.
-        prepare_s_max: it fails without effect if it is not ready to commit within this time.
-        value_bytes_max: it raises `NotAtomic` rather than lock, and so rewrite, a larger value.
-        choose_writes: gets the validated outcomes, and returns what to commit to the locked keys in
-            place of their operations. These writes get no trial run, so they must not fail.
+        confirm: precedes the commit, and gets an estimate of the time that the rest will take. It
+            raises an error, or returns the deadline for the rest.
+        overtime_s_max: how long after its timeout it may continue, as long as its requests succeed.
+        locked_bytes_max: it raises `NotAtomic` rather than lock, and so rewrite, more stored bytes.
+        choose_writes: gets the outcomes, and returns what to commit to the locked keys in place of
+            their operations. These writes get no trial run, so they must not fail.
         on_changed: is told each key that ends the transaction with `Refusal.CHANGED`.
+        on_key_failed: if given, the writes need order but not atomicity (rule 11). It is told each
+            key whose outcome is unknown, although the others have succeeded.
         prechecks: reads that are refused with `CHANGED` once a rival has won. They run whenever the
             transaction has had to wait, so that all losers end at once, and without a lock.
     """
@@ -73,10 +90,12 @@ class Transaction(Struct, frozen=True):
     read: Read | None = None
     reserve: Callable[[int], None] = lambda _size_bytes: None
     require_wanted: Callable[[], None] = lambda: None
-    prepare_s_max: float = math.inf
-    value_bytes_max: int | None = None
+    confirm: Callable[[float], Awaitable[float]] | None = None
+    overtime_s_max: float = 0.0
+    locked_bytes_max: float = math.inf
     choose_writes: Callable[[Outcomes], Operations] | None = None
     on_changed: Callable[[Key], None] = lambda _key: None
+    on_key_failed: Callable[[Key, DynamoError], None] | None = None
     prechecks: Operations = {}
 
     @property
@@ -96,10 +115,36 @@ class Transaction(Struct, frozen=True):
         ]
 
 
-class LockConflict(Exception):
-    """The attempt had no effect: other transactions hold `keys`, or a waiter has aborted it."""
+class Deadlines(NamedTuple):
+    """The time limits of a transaction's attempts.
 
-    def __init__(self, keys: Sequence[Key] = ()) -> None:
+    Attributes:
+        waits_until_s: an attempt may begin, or wait for another's lock, until this time.
+        timeout_at_s: each request of an attempt gets the time from the attempt's start until then,
+            and more on slow links.
+        ends_s: no request of `prepare` runs after this time.
+    """
+
+    waits_until_s: float
+    timeout_at_s: float
+    ends_s: float
+
+
+class AttemptServices(NamedTuple):
+    """The parts of a node that an attempt uses."""
+
+    ctx: NodeContext
+    view: ClusterView
+    steps: StepRunner
+    slots: SlotPool
+    liveness: Liveness
+
+
+class LockConflict(Exception):
+    """The attempt had no effect, and can be repeated. Other transactions hold `keys`."""
+
+    def __init__(self, reason: str, keys: Sequence[Key] = ()) -> None:
+        self.reason = reason
         self.keys = keys
 
 
@@ -111,71 +156,79 @@ class TransactionAttempt:
     """
 
     def __init__(
-        self,
-        ctx: NodeContext,
-        view: ClusterView,
-        steps: StepRunner,
-        slots: SlotPool,
-        transaction: Transaction,
-        until_s: float,
+        self, services: AttemptServices, transaction: Transaction, deadlines: Deadlines
     ) -> None:
-        """`until_s` is the deadline for `prepare`."""
+        self._ctx, self._view, self._steps, self._slots, self._liveness = services
+        self.id = self._ctx.rng.getrandbits(62) + 1
         self.outcomes: Outcomes = {}
         self.has_locked_stale = False
-        self._ctx = ctx
-        self._generations = view.generations
-        self._steps = steps
-        self._slots = slots
+        self.began_s = self._locking_began_s = self._progressed_s = self._ctx.clock_s()
+        self._transit_s = self._liveness.transit_s()
         self._transaction = transaction
+        self._deadlines = deadlines
         self._operations = dict(transaction.operations)
-        self._until_s = until_s
-        self._lock = Lock(ctx.rng.getrandbits(62) + 1)
+        self._lock = Lock(self.id, timeout_ms=ABORT_AFTER_MS)
+        if self._view.level >= LOCKED_WRITES_LEVEL:
+            self._lock = Lock(self.id, timeout_ms=ASK_AFTER_MS, driver=self._ctx.me)
         self._slot: Slot | None = None
         self._writes: dict[Key, Sequence[Operation]] = {}  # of each key that may have the lock
+        self._chosen: Operations = {}  # what the commit is to write instead
         self._versions: dict[Key, Context] = {}  # of each key that was read
-        self._sizes: dict[Key, int] = {}
-        self._size_bytes = 0
+        self._read_last: Collection[Key] = ()  # one key that was read after all the others
+        self._stored_sizes = StoredSizes()
+        self._outcome_sizes: dict[Key, int] = {}
+        self._outcome_bytes = 0
         self._has_waited = False
         self._refusals: dict[Key, Refusal] = {}
-        self._flushes = view.generations.changes
-        self.began_s = ctx.clock_s()
+        self._flushes = self._view.generations.changes
+
+    def is_progressing(self) -> bool:
+        """Rule 7: whether waiters should leave its locks alone, as a request has just succeeded."""
+        return self._ctx.clock_s() - self._progressed_s < self._liveness.patience_s()
+
+    def _request_deadline_s(self) -> float:
+        _, timeout_at_s, ends_s = self._deadlines
+        return min(self._ctx.clock_s() + timeout_at_s - self.began_s + self._transit_s, ends_s)
+
+    # -- prepare -----------------------------------------------------------------------------------
 
     async def prepare(
-        self,
-        written: Sequence[Key],
-        contended: Collection[Key],
-        lock_timeout_s: float,
-        *,
-        locks_all: bool,
+        self, written: Sequence[Key], contended: Collection[Key], *, locks_all: bool
     ) -> bool:
         """Rules 2 and 3. Returns False if a condition fails. Any error leaves no effect."""
-        name, version = b"", 0
-        if written:
-            self._slot = await self._slots.take(written, self._until_s)
-            name, version, _ = self._slot
-        self._lock = Lock(self._lock.attempt_id, name, version, round(1000 * lock_timeout_s))
+        if written and self._transaction.on_key_failed is None:
+            self._slot = await self._slots.take(written, self._request_deadline_s())
+            self._lock = self._slot.named_in(self._lock)
         self._has_waited = bool(contended)
         wanted = list(self._operations) if locks_all else written
         locked = {*wanted, *contended}
         await self._read([key for key in self._operations if key not in locked])
         await self.lock_contended(contended)
+        self._locking_began_s = self._ctx.clock_s()
         stale = [key for key in wanted if key not in contended]
         rereads_left = 0 if locked else _REREADS_MAX
-        while await self._lock_and_decide(stale):
+        for _ in range(_VALIDATIONS_MAX):
+            if not await self._lock_and_decide(stale):
+                return False
             if not (stale := await self.validate()):
                 return True
-            if rereads_left and self._ctx.clock_s() < self.began_s + _REREADS_S_MAX:
+            is_early = self._ctx.clock_s() < self.began_s + _REREADS_S_MAX
+            if rereads_left and (is_early or (len(stale) == 1 and not self._read_last)):
                 rereads_left -= 1
                 await self._read(stale)  # that is cheaper than locks, and delays no writer
+                self._read_last = stale if len(stale) == 1 else ()
                 stale = []
             elif self.has_locked_stale:  # or each validation could find yet another key changed
                 stale = self._with_unlocked_keys(stale)
             else:
                 self.has_locked_stale = True
-        return False
+                self._read_last = ()
+                rereads_left = 0
+        raise LockConflict("other clients keep overwriting its keys")
 
-    def _with_unlocked_keys(self, stale: Collection[Key]) -> list[Key]:
-        return [key for key in self._operations if key not in self._writes or key in stale]
+    def _with_unlocked_keys(self, stale: Iterable[Key]) -> list[Key]:
+        unlocked = (key for key in self._operations if key not in self._writes)
+        return list(dict.fromkeys([*stale, *unlocked]))
 
     async def lock_contended(self, keys: Iterable[Key]) -> None:
         """Rule 9: wait for these locks one at a time, in key order."""
@@ -190,77 +243,96 @@ class TransactionAttempt:
                 refused = list(self._refusals)
                 self._refusals.clear()
                 await self.take_locks(refused, waits=False)
+        transaction = self._transaction
         if Refusal.CHANGED in self._refusals.values():
             for key, refusal in self._refusals.items():
                 if refusal is Refusal.CHANGED:
-                    self._transaction.on_changed(key)
+                    transaction.on_changed(key)
             return False
         if Refusal.WRONG_KIND in self._refusals.values():
             raise NotAtomic("a key holds a plain object, which cannot be part of a transaction")
-        if Refusal.OVERFLOW in self._refusals.values():
-            raise NotAtomic(
-                f"a stored value is above {self._transaction.value_bytes_max} bytes, the limit for"
-                " a transaction with this many keys; use fewer keys, or write that key by itself"
-            )
         if self._refusals:
-            raise LockConflict(sorted(self._refusals))
-        if self._transaction.decide is None:
-            return True
-        if (changed := self._transaction.decide(self.outcomes)) is None:
-            return False
-        changed = {key: new for key, new in changed.items() if new != self._operations[key]}
-        self._operations.update(changed)
-        return not changed or await self._lock_and_decide(list(changed))
+            raise LockConflict("other transactions hold its keys", sorted(self._refusals))
+        if transaction.decide is not None:
+            if (changed := transaction.decide(self.outcomes)) is None:
+                return False
+            changed = {key: new for key, new in changed.items() if new != self._operations[key]}
+            self._operations.update(changed)
+            if changed:
+                return await self._lock_and_decide(list(changed))
+        chosen = transaction.choose_writes(self.outcomes) if transaction.choose_writes else None
+        self._chosen = {
+            key: own if chosen is None else chosen.get(key, ()) for key, own in self._writes.items()
+        }
+        return True
 
     async def _read(self, keys: Sequence[Key]) -> None:
         read = self._transaction.read
 
         def make(key: Key) -> AnyKeyRequest:
+            until_s = self._request_deadline_s()
             if read is not None and set(map(type, self._operations[key])) == {ReadKey}:
-                return read(key, self._operations[key], self._until_s - self._ctx.clock_s())
-            return self._steps.update(key, self._operations[key], self._until_s)
+                return read(key, self._operations[key], until_s - self._ctx.clock_s())
+            return self._steps.update(key, self._operations[key], until_s)
 
         def record(key: Key, request: AnyKeyRequest) -> None:
             if isinstance(request, UpdateRequest):
                 self._versions[key] = _version_vector(request.clock)
                 self._record_update(key, request, skipped=0)
-                return
-            seen, size_bytes = request.result()
-            self._versions[key] = (
-                _version_vector(seen.clock)
-                if request.is_tentative
-                else request.state.version_vector()
-            )
-            self._record(key, [seen] * len(self._operations[key]), size_bytes)
+            else:
+                seen, size_bytes = request.result()
+                self._versions[key] = (
+                    _version_vector(seen.clock)
+                    if request.is_tentative
+                    else request.state.version_vector()
+                )
+                self._record(key, [seen] * len(self._operations[key]), size_bytes)
+            self._stored_sizes.record(key, self._outcome_sizes[key])
 
         await self._run(keys, make, record)
 
     async def take_locks(self, keys: Sequence[Key], *, waits: bool) -> None:
-        """Rule 2: lock these keys in parallel, and record their outcomes and writes."""
-        step = TakeLock(self._lock, waits, self._transaction.value_bytes_max)
+        """Rule 2: lock these keys in parallel, and record their outcomes and writes.
+
+        A lock rewrites its value. So large values refuse at first, and are then locked in turns.
+        """
+        step = TakeLock(self._lock, waits, LARGE_BYTES)
         locked_before = self._writes.keys() & keys
+        large: list[Key] = []
 
         def make(key: Key) -> AnyKeyRequest:
-            request = self._steps.update(key, (step, *self._operations[key]), self._until_s)
-            request.is_counted = key not in locked_before
+            until_s = self._deadlines.waits_until_s if waits else self._request_deadline_s()
+            request = self._steps.update(key, (step, *self._operations[key]), until_s)
+            request.is_counted = key not in locked_before and step.bytes_max is not None
             self._writes[key] = ()
             return request
 
         def record(key: Key, request: AnyUpdateRequest) -> None:
             taken = request.results[0]
-            if taken.refusal is not None:
-                self._refusals[key] = taken.refusal
-                if taken.refusal is not Refusal.CHANGED or key not in locked_before:
-                    del self._writes[key]
+            is_large = taken.refusal is Refusal.OVERFLOW
+            self._stored_sizes.record(key, max(taken.number, LARGE_BYTES if is_large else 0))
+            if taken.refusal is None:
+                self._writes[key] = (
+                    unpack_operations(taken.packed)
+                    if taken.packed
+                    else list(filter(changes_key, self._operations[key]))
+                )
+                self._record_update(key, request, skipped=1)
                 return
-            self._writes[key] = (
-                unpack_operations(taken.packed)
-                if taken.packed
-                else list(filter(changes_key, self._operations[key]))
-            )
-            self._record_update(key, request, skipped=1)
+            if is_large:
+                large.append(key)
+            else:
+                self._refusals[key] = taken.refusal
+            if key not in locked_before:
+                del self._writes[key]
 
         await self._run(keys, make, record)
+        if large and self._stored_sizes.total_bytes > self._transaction.locked_bytes_max:
+            raise NotAtomic("the stored values are too large to be locked")
+        if self._refusals:
+            self._refusals.update(dict.fromkeys(large, Refusal.LOCKED))
+        step = TakeLock(self._lock, waits)
+        await self._run(list(large), make, record)
 
     def _record_update(self, key: Key, request: AnyUpdateRequest, skipped: int) -> None:
         results = request.results
@@ -269,9 +341,9 @@ class TransactionAttempt:
         self._record(key, results[skipped:], sum([len(result.packed) for result in results]))
 
     def _record(self, key: Key, outcomes: Sequence[Outcome], size_bytes: int) -> None:
-        self._size_bytes += size_bytes - self._sizes.get(key, 0)
-        self._sizes[key] = size_bytes
-        self._transaction.reserve(self._size_bytes)
+        self._outcome_bytes += size_bytes - self._outcome_sizes.get(key, 0)
+        self._outcome_sizes[key] = size_bytes
+        self._transaction.reserve(self._outcome_bytes)
         self.outcomes[key] = outcomes
 
     async def validate(self) -> list[Key]:
@@ -286,18 +358,30 @@ class TransactionAttempt:
             if not self._is_unchanged(key, request.state):
                 stale.append(key)
 
+        skipped = self._writes if self._commit_validates_locks() else self._read_last
         await self._run(
-            self._operations, lambda key: self._steps.read_majority(key, self._until_s), check
+            [key for key in self._operations if key not in skipped],
+            lambda key: self._steps.read_majority(key, self._request_deadline_s()),
+            check,
         )
-        if self._generations.changes != self._flushes:
-            raise LockConflict
+        if self._view.generations.changes != self._flushes:
+            raise LockConflict("a bucket was flushed")
         if self._ctx.clock_s() - self.began_s > 3 * self._ctx.cluster.stragglers_s_max:
             return self._with_unlocked_keys(stale)
         return stale
 
+    def _commit_validates_locks(self) -> bool:
+        """Whether a successful commit will prove that the locks were in place.
+
+        No write of an object bypasses its coordinator, so only an abort or a flush removes its
+        lock. A flush may follow the transaction, unless that has locked another bucket afterwards.
+        """
+        (bucket_type, _), *others = {key[:2] for key in self._operations}
+        return bucket_type != REDIS_TYPE and not others and any(self._chosen.values())
+
     def _is_unchanged(self, key: Key, state: Siblings) -> bool:
         if key in self._writes:
-            return is_held_by(visible_lock(state), self._lock.attempt_id)
+            return is_held_by(visible_lock(state), self.id)
         known = self._versions[key]
         found = state.version_vector()
         return found == known or all(found[actor] <= known.get(actor, 0) for actor in found)
@@ -308,56 +392,80 @@ class TransactionAttempt:
         make: Callable[[Key], AnyKeyRequest],
         record: Callable[[Key, Any], None],
     ) -> None:
+        def on_success(key: Key, request: AnyKeyRequest) -> None:
+            self._progressed_s = self._ctx.clock_s()
+            record(key, request)
+
         if keys and not self._refusals:
             self._transaction.require_wanted()
-            for error in (await self._steps.run_all(keys, make, record)).values():
+            self._progressed_s = self._ctx.clock_s()
+            errors = await self._steps.run_all(keys, make, on_success, self._stored_sizes)
+            for error in errors.values():
                 raise error
 
-    async def commit(self, until_s: float, on_applied: Callable[[Key, object], None]) -> None:
-        """Rules 4 and 5. Raises `LockConflict` if a waiter has aborted the attempt."""
-        writes = self._writes
-        if self._transaction.choose_writes is not None:
-            chosen = self._transaction.choose_writes(self.outcomes)
-            writes = {key: chosen.get(key, ()) for key in writes}
-        if (slot := self._slot) is None or not any(writes.values()):
+    # -- commit ------------------------------------------------------------------------------------
+
+    async def commit(self, on_applied: Callable[[Key], None]) -> None:
+        """Rules 10, 4 and 5. Raises `LockConflict` if a waiter has aborted the attempt."""
+        if not any(self._chosen.values()):
             return
-        self._transaction.require_wanted()
+        transaction = self._transaction
+        assert transaction.confirm is not None, "its batch has set it"
+        self._progressed_s = math.inf
+        locking_s = self._ctx.clock_s() - self._locking_began_s  # the apply takes about as long
+        until_s = await transaction.confirm(locking_s + self._transit_s)
+        transaction.require_wanted()
+        self._progressed_s = self._ctx.clock_s()
+        if self._slot is None:
+            for key, error in (await self._apply(until_s, on_applied)).items():
+                assert transaction.on_key_failed is not None, "otherwise it has a slot"
+                transaction.on_key_failed(key, error)
+            return
+        slot = await self._decide(self._slot, until_s)
+        for error in (await self._apply(until_s, on_applied)).values():
+            self._slots.abandon(slot)
+            raise OutcomeUnknown(f"the transaction has reached only some of its keys yet: {error}")
+        self._slots.put_back(slot)
+
+    async def _decide(self, slot: Slot, until_s: float) -> Slot:
+        """Commit, and return the slot with its new version."""
+        locked = self._writes
         # From here on, only the slot decides whether the locks may be removed.
         self._writes = {}
         self._slot = None
+        record = [
+            (key, b"" if slot.replica_count and list(writes) == locked[key] else pack(writes))
+            for key, writes in self._chosen.items()
+        ]
         try:
-            state, has_record = await self.write_record(slot, writes, until_s)
+            state, has_record = await self.write_record(slot, record, until_s)
         except DynamoError as error:
             self._slots.abandon(slot)
             if error.definite:
-                self._writes = writes
+                self._writes = locked
             raise
         slot = slot._replace(version=state.version)
-        if state.attempt_id != self._lock.attempt_id:
-            self._writes = writes
+        if state.attempt_id != self.id:
+            self._writes = locked
             (self._slots.abandon if has_record else self._slots.put_back)(slot)
-            raise LockConflict
-        try:
-            await self._steps.release(self._lock.attempt_id, writes, until_s, on_applied=on_applied)
-        except DynamoError as error:
-            self._slots.abandon(slot)
-            raise OutcomeUnknown(
-                f"the transaction has committed, but is not yet applied to every key: {error}"
-            ) from None
-        self._slots.put_back(slot)
+            raise LockConflict("it stalled, and a request that waited for its keys has aborted it")
+        self._progressed_s = -math.inf  # a waiter may now apply its own key
+        return slot
 
     async def write_record(
-        self, slot: Slot, writes: Operations, until_s: float
+        self, slot: Slot, record: list[tuple[Key, bytes]], until_s: float
     ) -> tuple[SlotState, bool]:
         """Rule 4. It may be repeated, since the slot keeps the id of the attempt that committed."""
-        record = [(key, pack(operations)) for key, operations in writes.items()]
-        new = SlotState(slot.version + 1, self._lock.attempt_id, record)
-        frees_space = all(adds_no_data(write) for some in writes.values() for write in some)
-        step = SwapSlot(slot.version, new, wanted=(), may_use_reserve=frees_space)
+        new = SlotState(slot.version + 1, self.id, record)
+        # Locks that hold their writes have already been given space, and the apply will free some.
+        may_use_reserve = slot.replica_count > 0 or all(
+            adds_no_data(write) for writes in self._chosen.values() for write in writes
+        )
+        step = SwapSlot(slot.version, new, wanted=(), may_use_reserve=may_use_reserve)
         is_in_doubt = False
         while True:
             try:
-                state, has_record = await self._slots.swap(slot.name, step, until_s)
+                state, has_record = await self._slots.swap(slot.key, step, until_s)
             except DynamoError as error:
                 is_in_doubt |= not error.definite
                 if not is_in_doubt:
@@ -366,19 +474,46 @@ class TransactionAttempt:
                     raise OutcomeUnknown(f"the commit was not confirmed: {error}") from None
                 await asyncio.sleep(PAUSE_S_MAX / 4)
                 continue
-            if state.version > new.version and is_in_doubt:
+            if state.version != new.version and is_in_doubt:
                 raise OutcomeUnknown("the commit was not confirmed before its slot was reused")
             return state, has_record
 
-    async def release(self, until_s: float) -> None:
+    async def _apply(
+        self, until_s: float, on_applied: Callable[[Key], None]
+    ) -> dict[Key, DynamoError]:
+        """Rule 5. Returns an error for each key that may not have its writes.
+
+        Without a slot, a lock that is gone may have been discarded by a waiter. That takes at least
+        `PATIENCE_S_MIN`, so until then only a later write can have replaced it.
+        """
+        self._writes = {}
+
+        def record(key: Key, request: AnyUpdateRequest) -> None:
+            if not self._lock.slot:
+                self._progressed_s = self._ctx.clock_s()
+                is_late = self._progressed_s - self.began_s >= PATIENCE_S_MIN
+                if is_late and not request.results[0].number:
+                    raise OutcomeUnknown("the write stalled, and another request has unlocked it")
+            on_applied(key)
+
+        step = ReleaseLock(self.id)
+        updates = {key: (step, *writes) for key, writes in self._chosen.items()}
+        return await self._steps.release(updates, until_s, record, self._stored_sizes)
+
+    async def release(self) -> None:
         """Remove the locks of an attempt that certainly has not committed, and never will."""
         if self._slot is not None:
             self._slots.put_back(self._slot)
         if self._writes:
-            with suppress(DynamoError):
-                await self._steps.release(
-                    self._lock.attempt_id, dict.fromkeys(self._writes, ()), until_s
-                )
+            unlock = (ReleaseLock(self.id),)
+            clock_s = self._ctx.clock_s
+            timeout_s = self._liveness.patience_s()
+            await self._steps.run_all(
+                self._writes,
+                lambda key: self._steps.update(key, unlock, clock_s() + timeout_s),
+                sizes=self._stored_sizes,
+                stops_at_error=False,
+            )
 
 
 def _version_vector(clock: bytes) -> Context:

@@ -1,11 +1,12 @@
 """Combines the transactions that have waited for the same keys, so that they run as one.
 
 Each key's operations are concatenated in order of arrival, which has the effect of running the
-transactions one after another. After an error without effect, the driver runs each alone, so none
+transactions one after another. After an error without effect, the queue runs each alone, so none
 fails because of another client's keys.
 """
 
 import asyncio
+import math
 from copy import copy
 from dataclasses import dataclass, field
 from itertools import zip_longest
@@ -16,13 +17,19 @@ from msgspec.structs import replace
 from dynamo.core.datatypes.operations import Operation
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, NotReady, Overloaded
-from dynamo.node.extensions.transactions.attempt import Outcomes, Transaction
+from dynamo.node.extensions.transactions.attempt import Deadlines, Outcomes, Transaction
 from dynamo.node.requests.sources import TASK_SOURCE, RequestSource
 
 COMBINED_COUNT_MAX: Final = 64
 COMBINED_KEYS_MAX: Final = 256
 COMBINED_BYTES_MAX: Final = 2**18
 """The size limit for the operations of a batch, and separately for their results."""
+
+UNREQUESTED_S_MAX: Final = 1.0
+"""How long writes that need no atomicity may try to lock their keys, before they run separately."""
+
+_COMBINED_TIME_FRACTION: Final = 1 / 3  # the rest is left for running each transaction alone
+_WAITING_TIME_FRACTION: Final = 3 / 4  # the rest is left for committing and applying
 
 
 @dataclass(slots=True, eq=False)
@@ -42,6 +49,11 @@ class Pending:
         if self.done.done():
             raise NotReady("the client has disconnected")
         self.transaction.require_wanted()
+
+    async def confirm(self, remaining_s: float) -> float:
+        """See `Transaction.confirm`."""
+        confirm = self.transaction.confirm
+        return self.deadline_s if confirm is None else await confirm(remaining_s)
 
     def reserve(self, size_bytes: int) -> None:
         """Charge the outcomes to the client, unless it has left and released its memory."""
@@ -92,7 +104,10 @@ class Batch:
         first = self.requests[0]
         if len(self.requests) == 1:
             return replace(
-                first.transaction, reserve=first.reserve, require_wanted=first.require_wanted
+                first.transaction,
+                reserve=first.reserve,
+                require_wanted=first.require_wanted,
+                confirm=first.confirm,
             )
         operations: dict[Key, list[Operation]] = {}
         for request in self.requests:
@@ -102,8 +117,35 @@ class Batch:
                 operations[key] += some
             self._starts.append(starts)
         return Transaction(
-            operations, reserve=require_small_results, require_wanted=self._require_wanted
+            operations,
+            reserve=require_small_results,
+            require_wanted=self._require_wanted,
+            confirm=self._confirm,
+            locked_bytes_max=min(each.transaction.locked_bytes_max for each in self.requests),
         )
+
+    def deadlines(self, now_s: float) -> Deadlines:
+        """The time limits for the batch's attempts, which begin now."""
+        transaction = self.requests[0].transaction
+        deadline_s = min(request.deadline_s for request in self.requests)
+        if len(self.requests) > 1:
+            until_s = now_s + _COMBINED_TIME_FRACTION * (deadline_s - now_s)
+        elif transaction.on_key_failed is not None:
+            until_s = min(self.requests[0].queued_s + UNREQUESTED_S_MAX, deadline_s)
+        else:
+            until_s = now_s + _WAITING_TIME_FRACTION * (deadline_s - now_s)
+            if transaction.overtime_s_max:
+                return Deadlines(until_s, deadline_s, deadline_s + transaction.overtime_s_max)
+        return Deadlines(until_s, until_s, until_s)
+
+    async def _confirm(self, remaining_s: float) -> float:
+        confirmations = [request.confirm(remaining_s) for request in self.requests]
+        deadline_s = math.inf
+        for outcome in await asyncio.gather(*confirmations, return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+            deadline_s = min(deadline_s, outcome)
+        return deadline_s
 
     def _require_wanted(self) -> None:
         for request in self.requests:
@@ -130,9 +172,17 @@ class Batch:
 
     def fail(self, error: DynamoError) -> None:
         """End every transaction that has no result yet with this error."""
-        for request in self.requests:
-            if not request.done.done():
-                request.done.set_exception(copy(error))  # callers modify the error that they get
+        for request in self.unanswered():
+            request.done.set_exception(copy(error))  # callers modify the error that they get
+
+    def fail_unless_separable(self, error: DynamoError) -> None:
+        """As `fail`, but leave the transactions unanswered if each can still run alone."""
+        if len(self.requests) == 1 or not error.definite:
+            self.fail(error)
+
+    def unanswered(self) -> list[Pending]:
+        """The transactions whose clients are still waiting."""
+        return [request for request in self.requests if not request.done.done()]
 
 
 def require_small_results(size_bytes: int) -> None:

@@ -21,8 +21,12 @@ from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.sources import TASK_SOURCE
 
-AT_ONCE_MAX: Final = 128
-"""The most requests of one transaction in flight."""
+IN_FLIGHT_BYTES_MAX: Final = 2**25
+"""The limit for the stored values of a transaction's requests in flight."""
+
+LARGE_BYTES: Final = IN_FLIGHT_BYTES_MAX // 128
+_REQUEST_BYTES_MIN: Final = IN_FLIGHT_BYTES_MAX // 4096
+_SAMPLE_KEYS_MIN: Final = 64
 
 PAUSE_S_MIN: Final = 0.01
 PAUSE_S_MAX: Final = 0.25
@@ -30,6 +34,25 @@ PAUSE_S_MAX: Final = 0.25
 _YIELD_S_MAX: Final = 0.2  # it holds locks, so it waits only briefly for other computations
 _SLOW_READS_MAX: Final = 16  # reads in tasks may be large
 _REQUEST_STEPS: Final = 32  # the `WorkBudget` cost of starting one request
+
+
+class StoredSizes:
+    """The sizes of a transaction's stored values, as far as its requests have shown them."""
+
+    def __init__(self) -> None:
+        self.total_bytes = 0
+        self._sizes: dict[Key, int] = {}
+
+    def record(self, key: Key, size_bytes: int) -> None:
+        """Record the size of a key's value."""
+        self.total_bytes += size_bytes - self._sizes.get(key, 0)
+        self._sizes[key] = size_bytes
+
+    def estimate_bytes(self, key: Key) -> int:
+        """What a request counts towards `IN_FLIGHT_BYTES_MAX`. The first keys count as large."""
+        count = len(self._sizes)
+        usual_bytes = self.total_bytes // count if count >= _SAMPLE_KEYS_MIN else LARGE_BYTES
+        return max(self._sizes.get(key, usual_bytes), _REQUEST_BYTES_MIN)
 
 
 class StepRunner:
@@ -79,13 +102,16 @@ class StepRunner:
         keys: Iterable[Key],
         make: Callable[[Key], AnyKeyRequest],
         on_success: Callable[[Key, Any], None] = lambda _key, _request: None,
+        sizes: StoredSizes | None = None,
         *,
         stops_at_error: bool = True,
     ) -> dict[Key, DynamoError]:
         """Run a request for each key, and return the errors. It awaits every request it began."""
         left = deque(keys)
         ended = deque[AnyKeyRequest]()
-        running = 0
+        running: dict[Key, int] = {}  # the estimated size of each
+        running_bytes = 0
+        sizes = sizes or StoredSizes()
         errors: dict[Key, DynamoError] = {}
         has_ended = asyncio.Event()
         work = self._ctx.work_budget.new_share(_YIELD_S_MAX)
@@ -97,7 +123,7 @@ class StepRunner:
             has_ended.set()
 
         while running or (left and not (errors and stops_at_error)):
-            while left and running < AT_ONCE_MAX and not (errors and stops_at_error):
+            while left and running_bytes < IN_FLIGHT_BYTES_MAX and not (errors and stops_at_error):
                 try:
                     request = make(key := left.popleft())
                 except DynamoError as error:
@@ -107,7 +133,8 @@ class StepRunner:
                 request.read_semaphore = slow_reads
                 request.source = TASK_SOURCE.get()
                 request.begin(on_done)
-                running += 1
+                running[key] = sizes.estimate_bytes(key)
+                running_bytes += running[key]
                 work.steps += _REQUEST_STEPS
                 if work.is_pause_due:
                     await work.pause()
@@ -116,7 +143,7 @@ class StepRunner:
                 has_ended.clear()
             while ended:
                 request = ended.popleft()
-                running -= 1
+                running_bytes -= running.pop(request.key)
                 work.steps += request.size_bytes // DECODED_BYTES_PER_STEP
                 try:
                     if request.error is not None:
@@ -129,27 +156,30 @@ class StepRunner:
 
     async def release(
         self,
-        attempt_id: int,
-        writes: Mapping[Key, Sequence[Operation]],
+        updates: Mapping[Key, Sequence[Operation]],
         until_s: float,
-        *,
-        retries: bool = True,
         on_applied: Callable[[Key, Any], None] = lambda _key, _request: None,
-    ) -> None:
-        """Unlock keys and apply their writes. Retries until `until_s`, then raises an error."""
-        step = ReleaseLock(attempt_id)
-        left: Iterable[Key] = writes
+        sizes: StoredSizes | None = None,
+    ) -> dict[Key, DynamoError]:
+        """Run each key's `ReleaseLock` and writes, with retries. Returns the remaining errors."""
+        left: Iterable[Key] = updates
         pause_s = 0.0
-        while errors := await self.run_all(
-            left,
-            lambda key: self.update(key, (step, *writes[key]), until_s),
-            on_applied,
-            stops_at_error=False,
-        ):
+        while True:
+            errors = await self.run_all(
+                left,
+                lambda key: self.update(key, updates[key], until_s),
+                on_applied,
+                sizes,
+                stops_at_error=False,
+            )
+            # If a key has nothing to apply, a waiter unlocks it.
+            left = {key: error for key, error in errors.items() if _has_writes(updates[key])}
             pause_s = next_backoff_s(pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
-            left = [key for key in errors if writes[key]]  # a waiter unlocks any other key
-            if not left:
-                return
-            if not retries or self._ctx.clock_s() + 2 * pause_s >= until_s:
-                raise errors[left[0]]
+            if not left or self._ctx.clock_s() + 2 * pause_s >= until_s:
+                return left
             await asyncio.sleep(pause_s)
+
+
+def _has_writes(update: Sequence[Operation]) -> bool:
+    step, *writes = update
+    return bool(writes) or (type(step) is ReleaseLock and step.applies_own_writes)

@@ -2,7 +2,7 @@
 
 A lock is resolved when it holds up an update, an eviction or the collection of a tombstone. A
 sweeper also applies and empties each commit record that has been in its slot for a while. So
-listings converge without any reader, and a record does not keep deleted data on disk.
+listings converge without any reader.
 """
 
 import asyncio
@@ -11,15 +11,15 @@ from functools import partial
 from itertools import compress, filterfalse
 from typing import Final
 
-from dynamo.core.buckets.property_settings import SLOTS_PREFIX
-from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
-from dynamo.core.datatypes.locks import slot_in, unpack_operations, visible_lock
+from dynamo.core.buckets.property_settings import SLOTS_PREFIXES, slots_bucket
+from dynamo.core.datatypes.locks import release_for, slot_in, visible_lock
 from dynamo.core.datatypes.operations import Lock, Operation, ReleaseLock, SlotState, SwapSlot
 from dynamo.core.encoding.codec import LOCK_START, decode_siblings
-from dynamo.core.ids import Key, decode_key
+from dynamo.core.ids import Key, NodeId, decode_key
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
-from dynamo.errors import DynamoError, Overloaded
+from dynamo.errors import DynamoError, NotReady, Overloaded
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.transactions.liveness import PATIENCE_S_MIN, Liveness
 from dynamo.node.extensions.transactions.requests import StepRunner
 from dynamo.node.extensions.transactions.slots import SlotPool
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -32,12 +32,14 @@ from dynamo.storage.tables import Table
 SWEEP_PAUSE_S: Final = 5.0
 """The pause between sweeps. A record is finished by the second sweep that finds it."""
 
-RESOLVE_S_MAX: Final = 2.0
-FINISH_S_MAX: Final = 10.0
+RESOLVE_S_MAX: Final = 4.0
 RESOLVING_MAX: Final = 256
 
 BLOCKED_S: Final = 3 * SWEEP_PAUSE_S
 """How long a transaction is reported as blocked after the last failure to resolve it."""
+
+LOST_RECORD_MS: Final = 600_000
+"""How long a lock stays while its record is lost, in case the disks with that record return."""
 
 _SLOTS_PER_PARTITION_MAX: Final = 2**16
 
@@ -53,6 +55,7 @@ class LockResolver(Part):
         stores: Stores,
         steps: StepRunner,
         slots: SlotPool,
+        liveness: Liveness,
     ) -> None:
         self._ctx = ctx
         self._view = view
@@ -60,13 +63,16 @@ class LockResolver(Part):
         self._stores = stores
         self._steps = steps
         self._slots = slots
+        self._liveness = liveness
         self._resolving: set[tuple[Key, int]] = set()
         self._swept_versions: dict[bytes, int] = {}
         self._blocked: dict[int, tuple[float, str]] = {}  # by attempt: when and why it last failed
         self._resolved_count = 0
-        stop = prefix_range_end(SLOTS_PREFIX) or b""
-        prefixes = map(partition_prefix, range(view.ring.partitions))
-        self._slot_ranges = [(prefix + SLOTS_PREFIX, prefix + stop) for prefix in prefixes]
+        self._slot_ranges = [
+            (partition + prefix, partition + (prefix_range_end(prefix) or b""))
+            for partition in map(partition_prefix, range(view.ring.partitions))
+            for prefix in sorted(SLOTS_PREFIXES)
+        ]
 
     def jobs(self) -> Mapping[str, Job]:
         return {"transaction slots": self.sweep}
@@ -94,7 +100,7 @@ class LockResolver(Part):
         return lock is not None
 
     def resolve_if_overdue(self, key: Key, lock: Lock) -> None:
-        """Resolve a lock in the background, unless its driver deserves more time."""
+        """Resolve a lock in the background, unless it is new."""
         is_overdue = abs(self._time.now_ms() - lock.at_ms) > lock.timeout_ms
         entry = key, lock.attempt_id
         if is_overdue and entry not in self._resolving and len(self._resolving) < RESOLVING_MAX:
@@ -105,12 +111,18 @@ class LockResolver(Part):
             self._resolving.add(entry)
 
     async def _resolve(self, key: Key, lock: Lock) -> None:
-        until_s = self._ctx.clock_s() + RESOLVE_S_MAX
+        clock_s = self._ctx.clock_s
+        began_s = clock_s()
         obstacle = "the commit record cannot be read"
         try:
-            writes = await self.decide(key, lock, until_s)
+            if lock.driver and await self._liveness.is_active(NodeId(lock.driver), lock.attempt_id):
+                await asyncio.sleep(lock.timeout_ms / 1000)  # before the next question
+                return
+            if lock.driver and not lock.slot:  # `TransactionAttempt._apply` relies on this pause
+                await asyncio.sleep(began_s + PATIENCE_S_MIN - clock_s())
+            update = await self.decide(key, lock, clock_s() + RESOLVE_S_MAX)
             obstacle = "a key cannot be unlocked"
-            await self._steps.update(key, (ReleaseLock(lock.attempt_id), *writes), until_s)
+            await self._steps.update(key, update, clock_s() + RESOLVE_S_MAX)
             self._resolved_count += 1
             self._blocked.pop(lock.attempt_id, None)
         except DynamoError as error:
@@ -119,14 +131,18 @@ class LockResolver(Part):
             self._resolving.discard((key, lock.attempt_id))
 
     async def decide(self, key: Key, lock: Lock, until_s: float) -> Sequence[Operation]:
-        """Abort the lock's attempt unless it has committed. Returns its writes for the key."""
-        if not lock.slot:
-            return ()
-        abort = SwapSlot(lock.version, SlotState(lock.version + 1), (key,), may_use_reserve=True)
-        state, _ = await self._slots.swap(lock.slot, abort, until_s)
-        if state.attempt_id != lock.attempt_id or not state.writes:
-            return ()
-        return unpack_operations(state.writes[0][1])
+        """Abort the lock's attempt unless it has committed. Returns the update that unlocks."""
+        if lock.slot:
+            abort = SwapSlot(
+                lock.version, SlotState(lock.version + 1), (key,), may_use_reserve=True
+            )
+            slot = Key(*slots_bucket(lock.replica_count), lock.slot)
+            state, _ = await self._slots.swap(slot, abort, until_s)
+            if state.attempt_id == lock.attempt_id and state.writes:
+                return release_for(lock.attempt_id, state.writes[0][1])
+            if state.version < lock.version and self._time.now_ms() < lock.at_ms + LOST_RECORD_MS:
+                raise NotReady("its replicas have lost their data; restore their disks if you can")
+        return (ReleaseLock(lock.attempt_id),)
 
     def _record_failure(self, attempt_id: int, reason: str) -> None:
         if attempt_id in self._blocked or len(self.blocked_reasons()) < RESOLVING_MAX:
@@ -135,7 +151,7 @@ class LockResolver(Part):
     async def sweep(self) -> None:
         """Pause, then finish the records that the previous sweep has found too."""
         await asyncio.sleep(SWEEP_PAUSE_S)
-        if self._view.level < TRANSACTIONS_LEVEL or self._view.ring.placement is None:
+        if self._view.ring.placement is None:
             return
         earlier = self._swept_versions
         self._swept_versions = {}
@@ -145,7 +161,7 @@ class LockResolver(Part):
             if state and (slot := slot_in(decode_siblings(state))).writes:
                 self._swept_versions[key] = slot.version
                 if earlier.get(key) == slot.version:
-                    await self._finish(decode_key(key).key, slot.attempt_id)
+                    await self._finish(decode_key(key), slot.attempt_id)
             await asyncio.sleep(0)
 
     def _local_slots(self) -> list[bytes]:
@@ -161,27 +177,36 @@ class LockResolver(Part):
         reachable = partial(filter, view.reachable.__contains__)
         return [key for key in keys if next(reachable(view.primaries(key)), None) == view.me]
 
-    async def _finish(self, name: bytes, attempt_id: int) -> None:
+    async def _finish(self, slot: Key, attempt_id: int) -> None:
         """Apply a slot's record to all its keys, and only then empty the slot (rule 6)."""
-        until_s = self._ctx.clock_s() + FINISH_S_MAX
+
+        def deadline_s() -> float:
+            return self._ctx.clock_s() + RESOLVE_S_MAX
+
         obstacle = "the commit record cannot be read"
         try:
             # The local copy may be a commit that has failed, so ask for the slot's final state.
-            state, has_record = await self._slots.swap(name, SwapSlot(), until_s)
+            state, has_record = await self._slots.swap(slot, SwapSlot(), deadline_s())
             if has_record:
                 obstacle = "a committed write cannot be applied"
                 registry = self._view.properties
                 removed = set(filterfalse(registry.created_type, registry.closed_types()))
-                writes = {
-                    key: unpack_operations(packed)
+                updates = {
+                    key: release_for(state.attempt_id, packed)
                     for key, packed in state.writes
                     if key.bucket_type not in removed
                 }
-                await self._steps.release(state.attempt_id, writes, until_s, retries=False)
+                errors = await self._steps.run_all(
+                    updates,
+                    lambda key: self._steps.update(key, updates[key], deadline_s()),
+                    stops_at_error=False,
+                )
+                for error in errors.values():
+                    raise error
                 obstacle = "the commit record cannot be removed"
                 emptied = SlotState(state.version, state.attempt_id)
                 step = SwapSlot(state.version, emptied, (), may_use_reserve=True)
-                await self._slots.swap(name, step, until_s)
+                await self._slots.swap(slot, step, deadline_s())
             self._blocked.pop(attempt_id, None)
         except DynamoError as error:
             self._record_failure(attempt_id, f"{obstacle}: {error}")

@@ -28,9 +28,7 @@ POLLING_WAITERS_MAX: Final = 4
 CROWD_RETRY_S: Final = 1.0
 """Further waiters for one key look again less often, or their reads would slow down its holder."""
 
-SET_WAIT_S_MIN: Final = 0.1
-SET_WAIT_MARGIN_S: Final = 0.4
-"""A plain SET waits for this much less than the lock's timeout, which grows with its size."""
+_SET_PAUSE_S: Final = 0.3  # a little more than the longest pause between tries
 
 _LOCKED: Final = "the key is locked by a transaction; `dynamo status` shows if it is blocked"
 
@@ -47,11 +45,11 @@ class LockGuard:
     """Enforces the locks on the keys whose updates this node coordinates.
 
     Attributes:
-        on_blocked: callbacks for each time that a lock holds up an update.
+        on_blocked: called each time that a lock holds up an update.
     """
 
     def __init__(self, ctx: NodeContext, scripts: ScriptHooks) -> None:
-        self.on_blocked: list[Callable[[Key, Lock], None]] = []
+        self.on_blocked: Callable[[Key, Lock], None] = lambda _key, _lock: None
         self._loop = ctx.loop
         self._scripts = scripts
         self._released: dict[tuple[bytes, float], asyncio.Event] = {}  # by key and delay
@@ -71,7 +69,7 @@ class LockGuard:
             return locks.swap_slot(state, step, context, apply)
         held = locks.visible_lock(state)
         if type(step) is ReleaseLock:
-            outcome = locks.release_lock(held, update, context, apply)
+            outcome = locks.release_lock(state, held, update, context, apply)
             if locks.is_held_by(held, step.attempt_id):
                 self._wake(request.encoded, CROWD_RETRY_S)
                 self._wake(request.encoded, RETRY_S)
@@ -89,25 +87,28 @@ class LockGuard:
 
     def require_unlocked(self, request: AnyUpdateRequest, state: Siblings) -> None:
         """Rule 7: raise `KeyLocked` if an update must wait. Call it if any sibling has a lock."""
-        held = locks.visible_lock(state)
         if request.mode is UpdateMode.OVERWRITE:
-            self.delay_plain_set(request, held)
-        elif held is not None:
+            self.delay_plain_set(request, locks.stored_locks(state))
+        elif (held := locks.visible_lock(state)) is not None:
             raise self._blocked_by(request, held)
 
-    def delay_plain_set(self, request: AnyUpdateRequest, held: Lock | None) -> None:
-        """Rule 8: make a plain SET retry for a short time before it overwrites a lock."""
+    def delay_plain_set(self, request: AnyUpdateRequest, found: list[Lock]) -> None:
+        """Rule 8: make a plain SET retry for most of its time before it overwrites a lock.
+
+        A lock that another SET has just replaced counts too, so that it can be taken again.
+        """
         now_s = self._loop.time()
-        lock_timeout_s = 0.0 if held is None else held.timeout_ms / 1000
-        wait_s = max(SET_WAIT_S_MIN, lock_timeout_s - SET_WAIT_MARGIN_S)
-        wait_s = min(wait_s, (request.deadline_s - now_s) / 2)
-        request.defers_until_s = min(request.defers_until_s, now_s + wait_s)
+        # Another try needs up to two reads and a write, and a forwarded SET needs a reply.
+        retry_s = _SET_PAUSE_S + request.attempt.round_trip_s * (4 if request.forwarded else 3)
+        spare_s = max(retry_s, (request.deadline_s - now_s) / 3)
+        request.defers_until_s = min(request.defers_until_s, request.deadline_s - spare_s)
         if now_s < request.defers_until_s:
+            for lock in found:
+                self.on_blocked(request.key, lock)
             raise BallotTooLow(_LOCKED)
 
     def _blocked_by(self, request: AnyUpdateRequest, held: Lock) -> KeyLocked:
-        for callback in self.on_blocked:
-            callback(request.key, held)
+        self.on_blocked(request.key, held)
         key = request.encoded
         self._waiter_counts[key] += 1
         retry_s = RETRY_S if self._waiter_counts[key] <= POLLING_WAITERS_MAX else CROWD_RETRY_S

@@ -23,6 +23,7 @@ from dynamo.core.datatypes.operations import (
     ReleaseLock,
     Script,
     SwapSlot,
+    TakeLock,
     adds_no_data,
 )
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
@@ -59,14 +60,6 @@ _TOMBSTONE_BYTES: Final = 2**12
 
 _KEPT_FOR_REMOVALS_BYTES: Final = 2**15
 """An update that neither adds nor frees content must leave room for removals of this size."""
-
-_APPLIED_FROM_RESERVE_BYTES_MAX: Final = 2**15
-_ROOM_PER_COMMITTED_BYTE: Final = 16
-_ROOM_AFTER_COMMIT_BYTES: Final = 2**20
-"""A larger transaction commits only if that leaves ample room for its writes.
-
-The factor is high because free pages may be too scattered for a large value.
-"""
 
 _KNOWN_CHUNK_HOLDERS_MAX: Final = 2**12
 
@@ -127,10 +120,6 @@ class UpdateWriter:
 
     def must_check_space(self, request: AnyUpdateRequest) -> bool:
         """Whether the replicas must be asked for their free space before this update."""
-        operations = request.change.operations
-        is_commit = operations and type(operations[0]) is SwapSlot
-        if is_commit and _committed_bytes(request) > _APPLIED_FROM_RESERVE_BYTES_MAX:
-            return True
         return self.space.may_lack_space(request.encoded, request.write)
 
     def _apply(self, request: AnyUpdateRequest, is_detached: bool) -> None:
@@ -200,8 +189,8 @@ class UpdateWriter:
             size_bytes = max(size_bytes, content_bytes(before) + made_bytes)
         elif after is not before and 0 < size_bytes == content_bytes(before):
             size_bytes += _KEPT_FOR_REMOVALS_BYTES
-        if (committed_bytes := _committed_bytes(request)) > _APPLIED_FROM_RESERVE_BYTES_MAX:
-            size_bytes += _ROOM_PER_COMMITTED_BYTE * committed_bytes + _ROOM_AFTER_COMMIT_BYTES
+        if TakeLock in map(type, request.change.operations[:1]):  # it holds the writes
+            size_bytes = max(size_bytes, content_bytes(before) + request.change_bytes)
         self.space.require_space(
             request.encoded, request.write, spaces, size_bytes, is_removal=is_removal
         )
@@ -218,7 +207,8 @@ class UpdateWriter:
             await writer.wait_for_quorum(request)
             return
         except OutOfSpace as error:
-            after = decode_siblings(attempt.written)
+            planned = attempt.updated and attempt.updated.planned_state
+            after = decode_siblings(attempt.written) if planned is None else planned
             if not (
                 _is_removal(request, request.state, after) or _group_may_contain_removal(request)
             ):
@@ -289,14 +279,6 @@ def _group_may_contain_removal(request: AnyUpdateRequest) -> bool:
     return type(update) is GroupUpdate and any(
         adds_no_data(operation) or type(operation) is Script for operation in update.operations
     )
-
-
-def _committed_bytes(request: AnyUpdateRequest) -> int:
-    """The size of the writes that an update commits, if it is the commit of a transaction."""
-    operations = request.change.operations
-    if not operations or type(step := operations[0]) is not SwapSlot or step.may_use_reserve:
-        return 0
-    return sum([len(packed) for _, packed in step.new.writes])
 
 
 def _is_removal(request: AnyUpdateRequest, before: Siblings, after: Siblings) -> bool:

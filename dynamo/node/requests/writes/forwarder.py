@@ -65,7 +65,10 @@ class WriteForwarder:
 
     def begin(self, request: AnyWriteRequest, route: Route, nodes: list[NodeId]) -> None:
         """Forward a batched write to the first responsive primary among `nodes`."""
-        self._selector.select(request, route, nodes, partial(self._send, request, route))
+        if request.steps.skips_probe(request):
+            self._send(request, route, nodes[0])
+        else:
+            self._selector.select(request, route, nodes, partial(self._send, request, route))
 
     def _send(self, request: AnyWriteRequest, route: Route, node: NodeId | None) -> None:
         ctx = self._ctx
@@ -94,7 +97,7 @@ class WriteForwarder:
         timeout_s: float,
         on_reply: OnReply[Any],
     ) -> None:
-        """Forward a request without effect, and treat it as lost if its coordinator goes silent."""
+        """Forward a repeatable request, and treat it as lost if its coordinator goes silent."""
         detector = self._senders.stragglers
         awaited = {node: self._ctx.stopwatch_s()}
 

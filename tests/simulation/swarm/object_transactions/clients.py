@@ -28,9 +28,6 @@ MIXES = (
 class ObjectClients:
     """Each public method acts as one client, which uses a group of keys through a node."""
 
-    EARLIER_LEVEL_MIX = ("put", "delete", "get", "transfer")
-    """Below feature level 14, a transaction is refused."""
-
     def __init__(self, world, plan, listings):
         self._plan = plan
         self._listings = listings

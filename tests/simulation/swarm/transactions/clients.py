@@ -30,9 +30,6 @@ PIPELINE_SETS = 9
 class Clients:
     """Each public method sends one request for a group of keys through a node."""
 
-    EARLIER_LEVEL_MIX = ("set", "append", "get", "transfer")
-    """Below feature level 14, these are either atomic or refused."""
-
     def __init__(self, world, plan, listings):
         self._plan = plan
         self._listings = listings

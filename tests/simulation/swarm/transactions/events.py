@@ -56,7 +56,7 @@ class TransactionEvents(ClusterEvents):
         for _ in range(3):
             self._world.pause(name := self._trial.node)
             await self._trial.send_requests(4)
-            await asyncio.sleep(self._rng.uniform(0.6, 1.2))
+            await asyncio.sleep(self._rng.uniform(0.8, 2.0))
             self._world.resume(name)
             await self._trial.send_requests(5)
 

@@ -11,8 +11,9 @@ from contextlib import suppress
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World, WorldOptions, with_slow_heartbeats
-from dynamo.core.buckets.property_settings import SLOTS_BUCKET
+from dynamo.core.buckets.property_settings import SLOTS_PREFIXES
 from dynamo.core.datatypes.locks import has_any_lock
+from dynamo.core.ids import encode_key
 from dynamo.errors import DynamoError
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.redis_clients import Error, redis
@@ -61,7 +62,7 @@ class Listings:
         first = self._groups[0]
         first.counts["transactions: dumps"] += 1
         for key, state in states.items():
-            if key[:2] == SLOTS_BUCKET:
+            if encode_key(key).startswith(SLOTS_PREFIXES):
                 first.report("uncommitted", f"the dump at {at_s:.4f} contains {key}")
             elif has_any_lock(state):
                 first.report("uncommitted", f"the dump at {at_s:.4f} contains a lock of {key}")

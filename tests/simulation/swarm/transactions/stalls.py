@@ -24,8 +24,8 @@ STEPS = {
 """The steps that may begin late. Every access to a slot is a `slot` step, including an abort."""
 
 STALLED_SHARE = 0.25
-STALLS_S = (0.03, 0.15, 0.8)
-"""The longest outlasts the timeout of a lock."""
+STALLS_S = (0.03, 0.15, 1.6)
+"""The longest makes a waiter abort the attempt."""
 
 
 class StepStalls:

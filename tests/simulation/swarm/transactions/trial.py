@@ -198,8 +198,7 @@ class TransactionTrial:
                 return
             self._replace_group()
         self.node = machine.name
-        mix = self._mix if machine.node.view.level == LEVEL_MAX else self.clients.EARLIER_LEVEL_MIX
-        request = getattr(self.clients, self._rng.choice(mix))
+        request = getattr(self.clients, self._rng.choice(self._mix))
         self._requests.add(task := self._tasks.create_task(request(self.group, self.node)))
         task.add_done_callback(self._requests.discard)
 

@@ -23,7 +23,7 @@ async def test_write_is_rejected_after_a_long_read_if_its_client_has_left(
     client = Mock(
         transport=Mock(is_closing=lambda: False, is_reading=lambda: True),
         descriptor=-1,
-        has_read_end_of_input=has_input_ended,
+        input_ended_s=0.0 if has_input_ended else math.inf,
         is_body_arriving=lambda: False,
         resumed_reading_s=-math.inf,
         check_write=None,

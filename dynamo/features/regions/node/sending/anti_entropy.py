@@ -16,6 +16,7 @@ from functools import partial
 from itertools import filterfalse
 from typing import Final, NamedTuple
 
+from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_PREFIX
 from dynamo.core.ids import NodeId
 from dynamo.core.merkle import CombinedHashTree, TreeDescent, leaf_count_of
 from dynamo.core.quorums.quorum import N_MAX
@@ -321,7 +322,7 @@ class RegionAntiEntropy:
                     if key is None or digest is None:
                         trees.recheck_partitions([partition])
                         raise NotReady(f"hash tree index of partition {partition} is damaged")
-                    if key.startswith(self._prefix):
+                    if key.startswith(self._prefix) and not key.startswith(LEVEL_14_SLOTS_PREFIX):
                         page[key] = digest
                         room_bytes -= len(key) + _DIGEST_BYTES
                     if len(page) == LISTED_MAX or room_bytes < 0:

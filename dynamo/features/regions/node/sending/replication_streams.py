@@ -3,6 +3,7 @@
 import math
 from collections.abc import Collection, Iterator
 
+from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_PREFIX
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import NotReady
 from dynamo.features.regions.messages.requests import (
@@ -115,7 +116,7 @@ class ReplicationStreams(Part):
         """Queue the encoded keys of writes that this node has coordinated and holds itself."""
         for prefix, outbox in self._outboxes:
             for key in keys:
-                if key.startswith(prefix):
+                if key.startswith(prefix) and not key.startswith(LEVEL_14_SLOTS_PREFIX):
                     outbox.enqueue(key)
 
     def request_comparison_for_key(self, key: bytes) -> None:

@@ -168,14 +168,16 @@ async def test_pipeline_is_concurrent_across_keys_and_ordered_within_a_key():
         assert [await at.client.read() for _ in range(30)] == [1] * 10 + [2] * 10 + [3] * 10
 
 
-async def test_transaction_has_bounded_concurrency():
+async def test_transaction_has_few_requests_in_flight_until_it_knows_their_sizes():
+    first_count = requests.IN_FLIGHT_BYTES_MAX // requests.LARGE_BYTES
     async with front_end() as at:
         held = HeldReads(at.node)
         at.client.send(("EXISTS", *range(300)))
-        await until(lambda: held.waiting == requests.AT_ONCE_MAX)
+        await until(lambda: held.waiting == first_count)
+        await asyncio.sleep(0.1)
+        assert held.waiting == first_count
         held.let_go.set()
         assert await at.client.read() == 0
-        assert held.waiting_max == requests.AT_ONCE_MAX
 
 
 async def test_command_on_independent_keys_has_bounded_concurrency():

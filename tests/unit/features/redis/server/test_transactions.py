@@ -6,16 +6,17 @@ from random import Random
 import pytest
 
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.buckets.property_settings import REDIS_TYPE, SLOTS_BUCKET
+from dynamo.core.buckets.property_settings import REDIS_TYPE, slots_bucket
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, QuorumError
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.server import plans
-from dynamo.node.extensions.transactions.driver import KEYS_MAX
+from dynamo.node.extensions.transactions import attempt, queue
 from dynamo.node.requests.scope import RequestScope
 from tests.support.redis_client import fail_updates, front_end
 
+KEYS_MAX = 50
 NO_QUORUM = QuorumError("W", needed=2, got=1, definite=True)
 POP_AND_STAMP = """
 local member = redis.call('spop', KEYS[1])
@@ -79,7 +80,8 @@ async def test_aborted_transaction_does_not_change_a_watched_version():
         assert await executed(at.client, ("INCR", "a")) == [2]
 
 
-async def test_only_a_multi_is_refused_beyond_the_key_limit():
+async def test_only_a_multi_is_refused_beyond_the_key_limit(monkeypatch):
+    monkeypatch.setattr(queue, "KEYS_MAX", KEYS_MAX)
     names = range(KEYS_MAX + 1)
     mset = ("MSET", *[word for name in names for word in (name, "x")])
     async with front_end() as at:
@@ -89,18 +91,23 @@ async def test_only_a_multi_is_refused_beyond_the_key_limit():
         assert await at.client.ask("DEL", *names) == len(names)
 
 
-async def test_multi_that_writes_at_most_one_key_can_read_beyond_the_key_limit():
+async def test_multi_that_writes_at_most_one_key_can_read_beyond_the_key_limit(monkeypatch):
+    monkeypatch.setattr(queue, "KEYS_MAX", KEYS_MAX)
     reads = [("GET", name) for name in range(KEYS_MAX + 1)]
     async with front_end() as at:
         assert await executed(at.client, ("INCR", "a"), *reads) == [1] + [None] * len(reads)
         assert await executed(at.client, *reads) == [None] * len(reads)
 
 
-async def test_del_does_not_lock_values_above_its_size_limit(monkeypatch):
+async def test_mset_locks_values_of_any_size_but_del_only_up_to_its_limit(monkeypatch):
+    monkeypatch.setattr(attempt, "LARGE_BYTES", 1000)
     monkeypatch.setattr(plans, "REPLACED_BYTES_MAX", 2000)
     async with front_end() as at:
-        for size, completed_count in [(500, 2), (1500, 3)]:
-            await at.client.ask("MSET", "a", Random(size).randbytes(size), "b", 1)
+        for size, completed_count in [(1500, 3), (2500, 5)]:
+            for _ in range(2):
+                assert (
+                    await at.client.ask("MSET", "a", Random(size).randbytes(size), "b", 1) == "OK"
+                )
             assert await at.client.ask("DEL", "a", "b") == 2
             assert at.node.statistics.read()["transactions_completed_total"] == completed_count
 
@@ -140,15 +147,16 @@ async def test_failed_exec_has_an_error_for_each_command_only_for_clients_like_p
         assert [await at.client.ask(*command) for command in commands][-1].code == "TRYAGAIN"
 
 
-async def test_slots_are_hidden_from_clients():
+@pytest.mark.parametrize("slots", [slots_bucket(0), slots_bucket(1)], ids=["level 14", "level 15"])
+async def test_slots_are_hidden_from_clients(slots):
     async with front_end() as at:
         await at.client.ask("MSET", "a", 1, "b", 1)
         assert [page async for page in at.api.buckets.list_buckets(REDIS_TYPE, 5)] == [[b"0"]]
         with pytest.raises(BadRequest, match="reserved"):
-            await at.api.buckets.flush(SLOTS_BUCKET)
+            await at.api.buckets.flush(slots)
         with pytest.raises(BadRequest, match="reserved"):
             await at.api.objects.put(
-                Key(*SLOTS_BUCKET, b"k"),
+                Key(*slots, b"k"),
                 Value(body=b"", modified_at_ms=1),
                 None,
                 NO_OPTIONS,

@@ -8,6 +8,7 @@ from redis.asyncio import Redis
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest
 from dynamo.features.redis.api.databases import DATABASES
+from dynamo.features.redis.api.operations import TRANSACTION_KEYS_MAX
 from tests.support.redis_client import front_end
 
 LOOSE = {"sloppy_quorum": True}
@@ -65,7 +66,9 @@ async def test_exec_checks_every_watched_key(watches, changed):
 
 async def test_multi_after_failed_watch_has_no_effect():
     async with front_end() as at:
-        assert (await at.client.ask("WATCH", *range(1001))).code == "UNSUPPORTED"
+        assert (
+            await at.client.ask("WATCH", *range(TRANSACTION_KEYS_MAX + 1))
+        ).code == "UNSUPPORTED"
         assert (await executed(at.client, ("INCR", "k"))).startswith("EXECABORT")
         assert await at.client.ask("EXISTS", "k") == 0
 
