@@ -1,34 +1,17 @@
-"""`.ci/run changed` selects the tests of the changed files, and its table stays complete."""
+"""`.ci/run changed` selects the tests of the changed files."""
 
 import subprocess
 
 import pytest
 
-from tests.support.changes import (
-    TABLE_HEADER,
-    SelectionError,
-    find_changed_files,
-    find_table_errors,
-    print_selection,
-    read_table,
-    select_tests,
-)
+from tests.support.changes import SelectionError, find_changed_files, print_selection, select_tests
 
-TABLE = f"""{TABLE_HEADER}
-|---|---|
-| `app/*` | `unit/test_*.py` |
-| `app/disk/` | `unit/disk`, `cluster/test_restart.py` |
-| `app/disk/log.py`, `README.md` | `unit` |
-
-| Another | table |
-"""
 FILES = {
-    "CONTRIBUTING.md": TABLE,
     "README.md": "",
-    "app/__init__.py": "",
-    "app/disk/log.py": "",
     "app/disk/pages/cache.py": "",
-    "tests/cluster/test_restart.py": "from tests.support.ports import free_port",
+    "tests/cluster/test_docs.py": "",
+    "tests/cluster/test_full_disk.py": "from tests.support.ports import free_port",
+    "tests/cluster/test_diskless.py": "",
     "tests/support/ports.py": "",
     "tests/unit/disk/samples/pages.py": "",
     "tests/unit/disk/test_log.py": "from tests.support.ports_in_use import ports",
@@ -52,38 +35,21 @@ def root(tmp_path):
     ("file", "expected"),
     [
         ("app/main.py", ["unit/test_main.py"]),
-        ("app/disk/pages/cache.py", ["cluster/test_restart.py", "unit/disk"]),
-        ("app/disk/log.py", ["cluster/test_restart.py", "unit"]),
-        ("other/README.md", []),
+        ("app/disk/pages/cache.py", ["cluster/test_full_disk.py", "unit/disk"]),
+        ("app/disk/log.py", ["cluster/test_full_disk.py", "unit/disk"]),
+        ("app/network/log.py", ["unit/disk/test_log.py"]),
+        ("app/samples/other.py", []),
+        ("README.md", ["cluster/test_docs.py"]),
+        ("docs/example.py", ["cluster/test_docs.py"]),
         ("tests/unit/disk/test_log.py", ["unit/disk/test_log.py"]),
         ("tests/unit/disk/test_deleted.py", []),
         ("tests/unit/disk/samples/pages.py", ["unit/disk"]),
         ("tests/unit/README.md", []),
-        ("tests/support/ports.py", ["cluster/test_restart.py", "unit/test_main.py"]),
+        ("tests/support/ports.py", ["cluster/test_full_disk.py", "unit/test_main.py"]),
     ],
 )
 def test_changed_file_selects_its_tests_once(root, file, expected):
-    assert select_tests(root, read_table(root), file) == [f"tests/{path}" for path in expected]
-
-
-def test_check_reports_missing_folders_and_outdated_entries(root):
-    write(root, "app/disk/covered/module.py")
-    assert find_table_errors(root) == []
-    write(root, "app/network/module.py")
-    write(root, "library/__init__.py")
-    (root / "tests/cluster/test_restart.py").unlink()
-    assert find_table_errors(root) == [
-        "app/network/ is missing",
-        "library/ is missing",
-        "tests/cluster/test_restart.py does not exist",
-    ]
-
-
-@pytest.mark.parametrize("text", ["", TABLE.replace("`unit`", "unit")], ids=["absent", "unquoted"])
-def test_unreadable_table_is_an_error(root, text):
-    write(root, "CONTRIBUTING.md", text)
-    with pytest.raises(SelectionError, match="table"):
-        read_table(root)
+    assert select_tests(root, file) == [f"tests/{path}" for path in expected]
 
 
 @pytest.mark.slow
@@ -114,5 +80,5 @@ def test_change_includes_commits_edits_moves_and_new_files_but_not_the_base(root
 
     print_selection(root, "main")
     paths, reasons = capsys.readouterr()
-    assert paths == "tests/cluster/test_restart.py\ntests/unit/disk\ntests/unit/test_main.py\n"
-    assert "app/disk/pages/cache.py\n  -> tests/cluster/test_restart.py\n" in reasons
+    assert paths == "tests/cluster/test_full_disk.py\ntests/unit/disk\ntests/unit/test_main.py\n"
+    assert "app/disk/pages/cache.py\n  -> tests/cluster/test_full_disk.py\n" in reasons
