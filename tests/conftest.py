@@ -23,17 +23,17 @@ from tests.support.extended import ThoroughDependencies
 from tests.support.extras import installation_hint, missing_test_packages
 from tests.support.journal import Journal, read_journal
 from tests.support.selection import (
-    CORE_PATHS,
-    LEFT_TO_CI,
-    REGULAR_CASES,
+    CORE_FOLDERS,
+    SWARM_FOLDER,
     TESTS,
     cases_of_turn,
-    is_core,
+    find_core_modules,
+    is_in_folders,
     is_in_quick_folder,
-    is_trial,
     parse_shard,
     sample_combinations,
     spread_sample,
+    swarm_sample,
 )
 
 pytest_plugins = [
@@ -110,11 +110,8 @@ def pytest_configure(config):
         _draw_no_constants_from_modules(config)
     if not (options.thorough or options.file_or_dir or options.markexpr or options.keyword):
         config.stash[IS_DEFAULT_RUN] = True
-        config.args = [str(TESTS / path) for path in CORE_PATHS]
+        config.args = [str(path) for path in find_core_modules()]
         options.markexpr = "quick and core"
-        # Importing these modules would take time, although none of their tests runs.
-        left_out = [str(TESTS / entry) for entry in LEFT_TO_CI if "::" not in entry]
-        options.ignore = [*(options.ignore or ()), *left_out]
 
 
 def _start_or_resume(config):
@@ -171,10 +168,8 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker("thorough")
         elif is_in_quick_folder(item.path) and "slow" not in markers:
             item.add_marker("quick")
-        if is_core(item.path, item.originalname):
+        if is_in_folders(item.path, *CORE_FOLDERS):
             item.add_marker("core")
-        if is_trial(item.path):
-            item.add_marker("trial")
         if folder == "chaos":
             item.add_marker("chaos")
         if "linux" in markers and sys.platform != "linux":
@@ -225,14 +220,27 @@ def _mark_further_combinations(items):
 
 
 def _mark_costly_cases(items):
-    slow = [item for item in items if not any(map(item.get_closest_marker, ("quick", "thorough")))]
-    for start, count in REGULAR_CASES.items():
-        cases = [item for item in slow if item.nodeid.startswith(f"tests/{start}")]
+    samples = defaultdict(list)
+    for item in items:
+        is_slow = not any(map(item.get_closest_marker, ("quick", "thorough", "costly")))
+        if is_slow and (sample := _sample_of(item)):
+            samples[sample].append(item)
+    for (_group, count), cases in samples.items():
         for item in set(cases) - spread_sample(cases, count):
             item.add_marker("costly")
     for item in items:
         if item.get_closest_marker("trial") and item.get_closest_marker("costly"):
             item.add_marker("exclusive")  # the thorough step runs its tests in parallel
+
+
+def _sample_of(item):
+    """The group from which the regular tier runs a sample, and the sample's size; else None."""
+    if marker := item.get_closest_marker("sample_cases"):
+        return item.nodeid.partition("[")[0], marker.args[0]
+    if is_in_folders(item.path, SWARM_FOLDER):
+        parameters = item.callspec.params if hasattr(item, "callspec") else {}
+        return swarm_sample(item.path, item.originalname, parameters)
+    return None
 
 
 def _is_further_seed(item):

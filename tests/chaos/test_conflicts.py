@@ -5,6 +5,10 @@ The reads after a partition use `pr=3`, so their results reflect all three repli
 
 import asyncio
 
+import pytest
+
+pytestmark = pytest.mark.core
+
 
 async def test_default_bucket_keeps_the_writes_of_both_sides(dynamo_cluster, http):
     """A write replaces only the values that its client has read, or that were read for it."""

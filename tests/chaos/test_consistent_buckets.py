@@ -2,6 +2,10 @@
 
 import asyncio
 
+import pytest
+
+pytestmark = pytest.mark.core
+
 
 async def test_consistent_bucket_has_exactly_one_winner(dynamo_cluster, http):
     """Five customers try to book the same seat at the same time, each through a different node."""

@@ -3,7 +3,11 @@
 These faults drop traffic silently, so the only evidence of them is that heartbeats stop arriving.
 """
 
+import pytest
+
 from tests.chaos.support.waiting import wait_until
+
+pytestmark = pytest.mark.core
 
 
 async def test_gossip_detects_a_partition_and_converges_afterwards(dynamo_cluster, http):

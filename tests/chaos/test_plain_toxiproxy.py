@@ -8,6 +8,8 @@ from toxiproxy import Toxiproxy
 
 from dynamo import TEXT, StandInWarning
 
+pytestmark = pytest.mark.core
+
 
 def test_writes_on_both_sides_of_a_partition_become_siblings(dynamo_cluster):
     toxiproxy = Toxiproxy()

@@ -6,6 +6,10 @@ Every key has N = 3 replicas. Most tests place them like this, and send requests
     [n1]    n2    |    [n3]   [n4]    n5
 """
 
+import pytest
+
+pytestmark = pytest.mark.core
+
 STRICT = {"sloppy_quorum": False, "allow_mult": False}
 
 

@@ -6,6 +6,7 @@ from chaos.errors import ClusterError
 from tests.chaos.support.waiting import wait_until
 
 
+@pytest.mark.core
 async def test_hinted_handoff_alone_restores_a_replica(dynamo_cluster, http):
     """A stand-in keeps the write, and delivers it when the replica returns (paper, section 4.6)."""
     await dynamo_cluster.reset(hinted_handoff=True, read_repair=False, anti_entropy=False)
@@ -21,6 +22,7 @@ async def test_hinted_handoff_alone_restores_a_replica(dynamo_cluster, http):
     await wait_until(lambda: http.hint_targets("n5", key), equals=[])
 
 
+@pytest.mark.core
 async def test_read_repair_alone_restores_a_replica(dynamo_cluster, http):
     """A read that finds a stale replica sends it the newer value (paper, section 5)."""
     await dynamo_cluster.reset(hinted_handoff=False, read_repair=True, anti_entropy=False)
@@ -36,6 +38,7 @@ async def test_read_repair_alone_restores_a_replica(dynamo_cluster, http):
     await wait_until(lambda: http.stored_values("n1", key), equals=["new"])
 
 
+@pytest.mark.core
 async def test_anti_entropy_alone_restores_a_replica(dynamo_cluster, http):
     """Replicas compare Merkle trees, which repairs keys that nobody reads (paper, section 4.7)."""
     await dynamo_cluster.reset(hinted_handoff=False, read_repair=False, anti_entropy=True)

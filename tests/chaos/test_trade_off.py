@@ -2,7 +2,11 @@
 
 from dataclasses import dataclass
 
+import pytest
+
 from tests.chaos.support.summary import MEASURED_TABLE
+
+pytestmark = pytest.mark.core
 
 KEYS = 5
 SIDES = {"minority": "n1", "majority": "n3"}

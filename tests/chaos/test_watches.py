@@ -3,8 +3,12 @@
 import asyncio
 from contextlib import aclosing
 
+import pytest
+
 from dynamo import TEXT
 from tests.chaos.support.waiting import WAIT_S_MAX
+
+pytestmark = pytest.mark.core
 
 
 async def next_values(watch):

@@ -154,6 +154,7 @@ async def test_previous_release_below_its_level_is_refused_but_opens(old, remedy
         assert await feature_level(node) == LEVEL_MIN
 
 
+@pytest.mark.sample_cases(3)
 @pytest.mark.parametrize("version", VERSIONS_WITH_DUMPS)
 async def test_dump_is_restored_intact(version, tmp_path):
     archive = Archive(version, tmp_path / "archive")

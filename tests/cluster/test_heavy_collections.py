@@ -202,6 +202,7 @@ async def try_routes(key):
     await key.fetch("POST", f"{bucket}/redis/1", {"element": "x"})
 
 
+@pytest.mark.sample_cases(2)
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("member_bytes", MEMBER_BYTES)
 @pytest.mark.parametrize("kind", GREEDY)

@@ -262,6 +262,7 @@ async def test_write_fails_over_if_a_node_refuses_the_connection(cluster, tmp_pa
             assert (await client.bucket(proxy).get(f"a+b/{number}")).value.body == body
 
 
+@pytest.mark.sample_cases(2)
 @in_shared_loop
 @pytest.mark.parametrize("proxy", PROXIES)
 async def test_updates_are_applied_at_most_once_while_nodes_are_killed(

@@ -49,6 +49,7 @@ with BreakableCluster(2, data_dir=os.environ["DATA"]) as cluster:
 """
 
 
+@pytest.mark.sample_cases(1)
 @pytest.mark.parametrize("replacement", REPLACEMENTS)
 def test_network_partition_works_when_the_standard_library_is_patched(tmp_path, replacement):
     program = [sys.executable, "-c", SPLITS, tmp_path, REPLACEMENTS[replacement]]

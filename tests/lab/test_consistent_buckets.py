@@ -18,6 +18,8 @@ from tests.search import sized
 from tests.simulation.swarm.conditions.consistent_keys import CONSISTENT, MIXES, ConsistentKey
 from tests.simulation.swarm.conditions.http_ports import Reply
 
+pytestmark = pytest.mark.trial
+
 FAULTS = (
     "split n1,n2 n3,n4,n5",
     "cut n1,n4 n2,n3 --one-way",

@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[2]
 
 COMMANDS_S_MAX = 400.0
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600), pytest.mark.trial]
 
 
 def blocks(page: Path, mark: str) -> list[str]:

@@ -11,7 +11,7 @@ from chaos.clusters.proxies.probes import PROBE_NAMES
 from chaos.experiments.runner.doctor import check_machine
 from tests.lab.conftest import NOWHERE
 
-pytestmark = pytest.mark.chaos
+pytestmark = [pytest.mark.chaos, pytest.mark.trial]
 
 
 async def test_all_checks_pass_on_working_machine(

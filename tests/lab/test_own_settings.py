@@ -13,6 +13,8 @@ from chaos.checkers.recordings.recording import load_recording
 from chaos.cli import main
 from chaos.experiments.runner.batch import replay_arguments
 
+pytestmark = pytest.mark.trial
+
 SAMPLE = Path(__file__).parents[2] / "config/cluster.toml"
 
 
@@ -64,6 +66,7 @@ def test_conclusion_claims_only_the_keys_and_the_period_that_were_measured(tmp_p
     assert "Stale reads during the partition: default" in words
 
 
+@pytest.mark.sample_cases(1)
 @pytest.mark.parametrize(
     ("command", "field"),
     [("run cap", "impact_map"), ("matrix --fault split --light", "cap_whole_fault")],

@@ -9,6 +9,8 @@ import pytest
 
 from chaos.experiments.paper.run import SECTIONS
 
+pytestmark = pytest.mark.trial
+
 
 def run_lab(*arguments):
     command = [sys.executable, "-m", "chaos", *map(str, arguments)]

@@ -9,7 +9,7 @@ import pytest
 from chaos.clusters.local.packages import EXTRA_MODULES
 from chaos.clusters.proxies.choice import PROXY_VARIABLE
 
-pytestmark = pytest.mark.chaos
+pytestmark = [pytest.mark.chaos, pytest.mark.trial]
 
 
 def run_without_extra(directory, *arguments):

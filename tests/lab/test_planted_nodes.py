@@ -30,7 +30,7 @@ from dynamo.settings.toml_files import Settings
 from tests.planted.process import command_of
 from tests.support.processes import eventually, free_base_port
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.trial]
 
 SHOWS_S_MAX = 20.0
 """The timeout for a condition that must eventually hold. It allows for a busy machine."""

@@ -13,7 +13,7 @@ from chaos.experiments.trial.deployments.startup import run_deployment
 from chaos.workloads.clients.redis import CommandError, RedisClient, RedisServers
 from dynamo.core.ids import Address
 
-pytestmark = pytest.mark.chaos
+pytestmark = [pytest.mark.chaos, pytest.mark.trial]
 
 
 async def test_sentinel_replaces_isolated_primary_while_local_clients_still_use_it(

@@ -35,8 +35,9 @@ ALWAYS = ("never_flushes",)
 
 pytestmark = [
     pytest.mark.chaos,
-    pytest.mark.exclusive,  # on a busy machine, a run is INVALID even if it finds a planted bug
+    pytest.mark.exclusive,
     pytest.mark.timeout(RUN_S_MAX + 30, func_only=True),
+    pytest.mark.trial,
 ]
 
 

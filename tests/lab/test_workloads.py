@@ -25,7 +25,7 @@ from dynamo.settings.toml_files import Settings
 from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.trial]
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=False)
 LWW = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)

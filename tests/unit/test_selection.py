@@ -8,40 +8,28 @@ import pytest
 
 from tests.support.extended import ThoroughDependencies
 from tests.support.selection import (
-    CORE_PATHS,
-    LAB_FILES_WITHOUT_TRIALS,
-    LEFT_TO_CI,
-    REGULAR_CASES,
+    CORE_FOLDERS,
+    RANDOM_PLANS,
     TESTS,
-    is_core,
+    find_core_modules,
     is_in_folders,
-    is_trial,
     parse_shard,
     sample_combinations,
     spread_sample,
+    swarm_sample,
 )
 
 
-def test_core_folders_contain_the_test_of_each_technique_in_the_paper():
+def test_core_modules_contain_the_test_of_each_technique_in_the_paper():
     architecture = (TESTS.parent / "ARCHITECTURE.md").read_text()
     table = architecture.partition("## The paper's techniques")[2].partition("\n## ")[0]
     cited = re.findall(r"`tests/(\S+\.py)`", table)
     assert cited
-    assert [name for name in cited if not is_core(TESTS / name, function=None)] == []
+    assert {TESTS / name for name in cited} <= set(find_core_modules())
 
 
-def test_entries_left_to_ci_exist_in_the_folders_of_the_quick_step():
-    for entry in LEFT_TO_CI:
-        file, _, function = entry.partition("::")
-        assert is_in_folders(TESTS / file, *CORE_PATHS)
-        assert is_in_folders(TESTS / file, "chaos", "paper", "simulation", "unit")
-        path = TESTS / file
-        modules = path.glob("test_*.py") if path.is_dir() else [path]
-        source = "".join(module.read_text() for module in modules)
-        if function:
-            assert f"def {function}(" in source
-        else:
-            assert "def test_" in source or ".TestCase" in source
+def test_core_folders_exist():
+    assert [folder for folder in CORE_FOLDERS if not (TESTS / folder).is_dir()] == []
 
 
 def test_costly_tests_name_a_cheaper_test_that_is_not_left_out_itself():
@@ -56,11 +44,24 @@ def test_costly_tests_name_a_cheaper_test_that_is_not_left_out_itself():
         assert not re.search(r"@pytest\.mark\.(costly|thorough)", decorators), function
 
 
-def test_sampled_tests_exist_and_keep_a_regular_case():
-    for start, count in REGULAR_CASES.items():
-        file, _, function = start.partition("::")
-        assert f"def {function or 'test_'}" in (TESTS / file).read_text(), start
-        assert count >= 1
+def test_sampled_tests_keep_a_regular_case():
+    marker = re.compile(r"mark\.sample_cases\((.*?)\)")
+    counts = [count for path in TESTS.rglob("*.py") for count in marker.findall(path.read_text())]
+    assert min(map(int, counts)) >= 1
+
+
+@pytest.mark.parametrize(
+    ("function", "parameters", "expected"),
+    [
+        ("test_planted_bug_gives_two_winners", ["bug"], ("file", 1)),
+        ("test_detects_ignored_context", [], ("file", 1)),
+        ("test_random_plan", ["offset"], ("file::test_random_plan", RANDOM_PLANS)),
+        ("test_workload_keeps_its_invariants", ["offset", "name"], None),
+        ("test_schedule_fails_only_with_planted_bug", ["bug", "schedule"], None),
+    ],
+)
+def test_swarm_samples_only_planted_bugs_and_random_plans(function, parameters, expected):
+    assert swarm_sample("file", function, parameters) == expected
 
 
 @pytest.mark.parametrize(
@@ -71,23 +72,9 @@ def test_spread_sample_takes_cases_at_even_intervals(cases, count, expected):
     assert spread_sample(cases, count) == set(expected)
 
 
-def test_lab_file_is_a_trial_unless_it_is_listed():
-    assert is_trial(TESTS / "lab/test_new.py")
-    assert not is_trial(TESTS / "cluster/test_up.py")
-    for file in LAB_FILES_WITHOUT_TRIALS:
-        assert (TESTS / file).exists()
-        assert not is_trial(TESTS / file)
-
-
-def test_core_paths_can_name_a_single_function():
-    path = TESTS / "unit/api/fairness/test_queued_requests.py"
-    assert is_core(path, "test_abandoned_write_never_starts")
-    assert not is_core(path, "test_half_closed_connection_is_served_without_waiting")
-
-
-def test_folder_can_be_left_to_ci_without_affecting_similar_names():
-    assert not is_core(TESTS / "unit/node/reports/test_new.py", "test_new")
-    assert is_core(TESTS / "unit/node/reports_of_peers/test_new.py", "test_new")
+def test_folder_does_not_include_similar_names():
+    assert is_in_folders(TESTS / "unit/node/reports/test_new.py", "unit/node/reports")
+    assert not is_in_folders(TESTS / "unit/node/reports_of_peers/test_new.py", "unit/node/reports")
 
 
 HELPERS = """

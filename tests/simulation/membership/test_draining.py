@@ -17,7 +17,7 @@ from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 KEY = key_of("k")
 CALM = LatencyProfile(base_s=(0.001, 0.004), spike_share=0)

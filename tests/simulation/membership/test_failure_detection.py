@@ -7,7 +7,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import World, WorldOptions, until
 from tests.simulation.support.scenario import in_world
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 FIVE = WorldOptions(nodes=5)
 

@@ -26,7 +26,7 @@ from tests.simulation.support.copies import hints
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.nemesis import Nemesis, Troubles
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 
 FIVE = WorldOptions(nodes=5)

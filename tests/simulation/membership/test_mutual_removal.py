@@ -14,7 +14,7 @@ from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import RESOLVED_S_MAX, remove, split
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 KEYS = [key_of(f"k{number}") for number in range(12)]
 R1, W1 = ReadQuorum(n=3, r=1, notfound_ok=False), WriteQuorum(n=3, w=1)

@@ -17,7 +17,7 @@ from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 N1, N3 = NodeId("n1"), NodeId("n3")
 FOUR = WorldOptions(nodes=4)

@@ -14,6 +14,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 
+@pytest.mark.core
 def test_node_waits_for_its_unnamed_seed_and_then_joins():
     seed = parse_seed("n2:9098")
     assert toml_value(seed) == '"n2:9098"'
@@ -33,6 +34,7 @@ def test_node_waits_for_its_unnamed_seed_and_then_joins():
     in_world(1, WorldOptions(nodes=2, partitions=8), scenario)
 
 
+@pytest.mark.core
 def test_every_address_of_a_name_is_a_seed_and_none_logs_a_warning(monkeypatch, caplog):
     async def resolve(wire, host):
         return {"db.test": ["n3", "n4", "n1"]}[host]  # the new node, a stopped machine and a member

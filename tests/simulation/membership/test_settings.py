@@ -10,7 +10,7 @@ from dynamo.serve import log_why_not_joined
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from tests.simulation.support.scenario import in_world
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 
 def test_replica_timeout_is_capped_at_stragglers_s_max():

@@ -7,7 +7,7 @@ from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from tests.simulation.support.scenario import in_world
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 THREE = WorldOptions(nodes=3, partitions=8)
 READ, WRITE = Grant(Permission.GET), Grant(Permission.PUT)

@@ -32,7 +32,7 @@ from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.history import History
 from tests.simulation.swarm.cluster.workload import Client, Mix
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 ASKS = NodeConfig(node_id=NodeId("any"), data_dir=Path("any"), join="ask")
 

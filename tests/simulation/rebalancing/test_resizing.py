@@ -21,7 +21,7 @@ from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 KEYS = [f"k{number}" for number in range(24)]
 B = Bucket(DEFAULT_BUCKET_TYPE, BUCKET)

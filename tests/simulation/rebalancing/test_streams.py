@@ -34,7 +34,7 @@ from tests.simulation.support.streams import (
 )
 from tests.unit.storage.samples import A, B, state
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 TWO_PARTITIONS = WorldOptions(
     partitions=2, settings=replace(WorldOptions().settings, anti_entropy=False)

@@ -638,6 +638,7 @@ STORIES = {
 }
 
 
+@pytest.mark.sample_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", STORIES, ids=lambda bug: bug.__name__)
 def test_planted_bug_fails_its_scenario(bug):

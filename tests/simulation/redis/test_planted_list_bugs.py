@@ -41,6 +41,7 @@ def broken_rules(seed, has_cuts):
     return in_world(seed, SLOW_DISKS, scenario)
 
 
+@pytest.mark.sample_cases(1)
 @pytest.mark.parametrize(
     ("bug", "rule", "has_cuts"),
     [

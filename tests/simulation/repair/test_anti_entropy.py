@@ -28,7 +28,7 @@ from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.scenario import in_world
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 ALONE = NodeConfig(
     node_id=NodeId("any"),

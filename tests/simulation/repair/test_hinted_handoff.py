@@ -31,7 +31,7 @@ from tests.simulation.support.copies import (
 )
 from tests.simulation.support.scenario import in_world
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 ALONE = NodeConfig(
     node_id=NodeId("any"), data_dir=Path("any"), read_repair=False, anti_entropy=False

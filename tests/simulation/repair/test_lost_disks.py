@@ -13,7 +13,7 @@ from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 W2 = WriteQuorum(n=3, w=2, sloppy=False)
 R2 = ReadQuorum(n=3, r=2, sloppy=False)

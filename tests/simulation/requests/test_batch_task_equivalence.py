@@ -254,6 +254,7 @@ def degraded_history(seed, state, failure, *, in_tasks):
     return results, batched_count
 
 
+@pytest.mark.sample_cases(6)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("failure", SECOND_FAILURES)

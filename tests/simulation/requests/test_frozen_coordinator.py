@@ -88,6 +88,7 @@ def test_dropped_put_succeeds_if_its_sender_still_waits(applied, headers):
     run_with_ports(story)
 
 
+@pytest.mark.core
 def test_write_that_waited_in_a_socket_is_rejected(applied):
     key = encode_key(Key(b"default", b"b", b"k"))
     message = ForwardPut(
@@ -103,6 +104,7 @@ def test_write_that_waited_in_a_socket_is_rejected(applied):
     run_with_ports(story)
 
 
+@pytest.mark.core
 def test_stale_update_is_neither_grouped_with_a_fresh_one_nor_forwarded_further():
     key = Key(b"redis", b"0", b"k")
     quorums = ReadQuorum(n=3, r=2, sloppy=False), WriteQuorum(n=3, w=2, sloppy=False)
@@ -128,6 +130,7 @@ def test_stale_update_is_neither_grouped_with_a_fresh_one_nor_forwarded_further(
     run_with_ports(story)
 
 
+@pytest.mark.core
 def test_dropped_increment_counts_once_if_its_sender_still_waits(applied):
     async def increment(client):
         client.writer.write(b"INCR k\r\n")

@@ -8,7 +8,7 @@ import pytest
 from dynamo.core import watch_limits as limits
 from tests.simulation.watches.scene import play
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.core]
 
 
 def test_watches_work_on_both_sides_of_a_partition_and_then_converge():

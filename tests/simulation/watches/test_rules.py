@@ -333,6 +333,7 @@ def test_rule_holds(scenario):
     scenario()
 
 
+@pytest.mark.sample_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", BUGS_BY_SCENARIO)
 def test_scenario_fails_without_its_rule(scenario):

@@ -35,6 +35,8 @@ from tests.unit.client.scripted import (
     shows,
 )
 
+pytestmark = pytest.mark.core
+
 
 async def test_get_returns_value_and_context() -> None:
     async with node(shows()) as one, Client([one.url]) as client:

@@ -20,6 +20,8 @@ from dynamo.client.users import Users
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import MISSING, STORED, VCLOCK, node, refusing_url, says
 
+pytestmark = pytest.mark.core
+
 
 async def shows_its_key(request):
     return web.Response(text=request.path.rpartition("/")[2], headers=VCLOCK)

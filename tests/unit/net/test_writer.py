@@ -7,6 +7,8 @@ import pytest
 
 from dynamo.net.writer import PIECE_BYTES, PacedWriter
 
+pytestmark = pytest.mark.core
+
 MIB = 2**20
 
 

@@ -10,6 +10,8 @@ import pytest
 from dynamo.errors import CommitFailed, DynamoError, PeerLost
 from dynamo.node.calls import await_commit, call
 
+pytestmark = pytest.mark.core
+
 
 class Page:
     """Stands for a large request."""

@@ -4,6 +4,8 @@ import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
+import pytest
+
 from dynamo.errors import ChunksMissing, OutcomeUnknown, Overloaded
 from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplier
 from dynamo.node.peers.outgoing import OutgoingCall
@@ -12,6 +14,8 @@ from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.replicas import ReplicaPuts
 from tests.unit.node.replicas import N1, N2, Replicas
 from tests.unit.storage.samples import Opened
+
+pytestmark = pytest.mark.core
 
 
 async def test_rejected_resend_keeps_outcome_of_first_attempt():

@@ -3,6 +3,8 @@
 import asyncio
 from types import SimpleNamespace
 
+import pytest
+
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.extensions.flush import guard
 from dynamo.node.part import IncomingCall
@@ -10,6 +12,8 @@ from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet
 from tests.unit.node.contexts import node_context
 from tests.unit.node.replicas import N1, N2
+
+pytestmark = pytest.mark.core
 
 REPLY = CopyReply(bytes(1000))
 

@@ -19,6 +19,8 @@ from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.tables import Table
 from tests.unit.http.nodes import running
 
+pytestmark = pytest.mark.core
+
 BUCKET = Bucket(b"default", b"b")
 KEY = Key(*BUCKET, b"k")
 FLUSH = Generation(encode_bucket(BUCKET), era=0, number=1)

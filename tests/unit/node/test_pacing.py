@@ -24,6 +24,8 @@ from dynamo.node.pacing import (
 )
 from tests.unit.http.nodes import running
 
+pytestmark = pytest.mark.core
+
 
 def _pacer(loop: asyncio.AbstractEventLoop, p99_s_max: float = 0.1) -> Pacer:
     """A pacer whose first lull comes as late as can be."""

@@ -4,7 +4,11 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from dynamo.node.placement.planner import PlacementComputeRunner
+
+pytestmark = pytest.mark.core
 
 
 async def test_event_loop_runs_while_placement_is_computed():

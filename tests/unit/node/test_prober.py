@@ -11,6 +11,8 @@ from dynamo.rpc.caller import LinkActivity
 from dynamo.rpc.messages.membership import Heartbeat
 from tests.unit.node.replicas import N1, N2, Replicas
 
+pytestmark = pytest.mark.core
+
 
 @pytest.mark.parametrize("old_reply", [DONE, PeerLost("timed out")], ids=["answered", "failed"])
 async def test_end_of_an_old_probe_is_not_reported_to_a_later_caller(old_reply):

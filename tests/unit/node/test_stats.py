@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import fields, replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -10,6 +11,8 @@ from dynamo.core.ids import Actor
 from dynamo.core.support.metrics import CounterMetric, Histogram, values_by_name
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.node.stats import Counters, Distribution, RecentLatency, Stats
+
+pytestmark = pytest.mark.core
 
 
 class _Clock:

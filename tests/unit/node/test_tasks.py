@@ -3,7 +3,11 @@
 import asyncio
 import inspect
 
+import pytest
+
 from dynamo.node.tasks import Tasks
+
+pytestmark = pytest.mark.core
 
 
 async def test_task_cancelled_before_start_closes_coroutine():

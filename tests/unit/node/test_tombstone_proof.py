@@ -14,6 +14,8 @@ from tests.planted import tombstone_bugs as planted
 from tests.planted.bugs import Bug
 from tests.unit.node.tombstone_cluster import DELETED, LIVE, Cluster, Member
 
+pytestmark = pytest.mark.core
+
 
 def holds_value(member: Member, cluster: Cluster) -> bool:
     return member.objects.get(cluster.key) not in (None, DELETED)

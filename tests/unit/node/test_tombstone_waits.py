@@ -17,6 +17,7 @@ async def late(seed: int) -> int:
     return stragglers.late
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_no_stale_state_is_accepted_after_grace_period(seed: int) -> None:
     assert await late(seed) == 0

@@ -147,6 +147,7 @@ async def test_no_chunk_is_missing_or_leaked(monkeypatch):
     run_schedules(sized(100, thorough=4000), monkeypatch)
 
 
+@pytest.mark.sample_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "bug",

@@ -1,10 +1,14 @@
 """The bounded, short-lived record of recently collected tombstones."""
 
+import pytest
+
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.recently_collected import KEPT_MAX, KEPT_S, RecentlyCollectedTombstones
 from dynamo.storage.tree_index import state_digest
+
+pytestmark = pytest.mark.core
 
 DELETED, DELETED_ELSEWHERE = (
     encode_siblings(EMPTY.write(actor, encode_value(Value(body=b"", deleted=True)), {}, 0))

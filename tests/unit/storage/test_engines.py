@@ -19,6 +19,8 @@ from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDis
 from dynamo.storage.tables import KeyRange, Table
 from tests.unit.storage.engines import NO_LOG, SHORT_LOG, LmdbMedium, MemoryMedium, committed
 
+pytestmark = pytest.mark.core
+
 T = TypeVar("T")
 
 OBJECTS, HINTS, META = Table.OBJECTS, Table.HINTS, Table.META

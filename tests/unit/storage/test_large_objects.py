@@ -36,6 +36,8 @@ from tests.unit.storage.samples import (
     value,
 )
 
+pytestmark = pytest.mark.core
+
 KEY = key(b"k")
 LARGE = state(A, bytes(LARGE_STATE_BYTES_MIN))
 

@@ -28,6 +28,8 @@ from dynamo.storage.engine import DeleteRow, Operation, PutRow
 from dynamo.storage.tables import Table
 from tests.unit.storage.engines import NO_LOG, FailingOnce, committed
 
+pytestmark = pytest.mark.core
+
 Pairs = dict[Table, dict[bytes, bytes]]
 
 COMMITS = 200

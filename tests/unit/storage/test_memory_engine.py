@@ -12,6 +12,8 @@ from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import Table
 from tests.unit.storage.engines import committed
 
+pytestmark = pytest.mark.core
+
 OBJECTS = Table.OBJECTS
 
 K1, K2, K3 = (PutRow(OBJECTS, b"%d" % number, b"v") for number in (1, 2, 3))

@@ -10,6 +10,7 @@ declare that one's value gone (riak's kv679 family of lost writes).
 import asyncio
 import random
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -22,6 +23,8 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from tests.unit.storage import samples
 from tests.unit.storage.samples import write_one
+
+pytestmark = pytest.mark.core
 
 KEYS = [samples.key(b"1"), samples.key(b"2")]
 

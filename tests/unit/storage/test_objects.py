@@ -28,6 +28,8 @@ from tests.unit.storage.samples import (
     write_one,
 )
 
+pytestmark = pytest.mark.core
+
 K = key(b"k")
 LONG = b"k" * 600
 

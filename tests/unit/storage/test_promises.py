@@ -12,6 +12,8 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.promises import PaxosPromiseStore
 from tests.unit.storage.samples import A, CommitWaiter, key, value
 
+pytestmark = pytest.mark.core
+
 
 @pytest.mark.parametrize("disk_fails", [False, True])
 @pytest.mark.parametrize(("term", "floor_us"), [(b"term", 0), (b"", 7)])

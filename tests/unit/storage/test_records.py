@@ -8,6 +8,8 @@ from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.records import prefix_range_end, seal, storage_key_of, unseal
 
+pytestmark = pytest.mark.core
+
 PREFIX = b"\x00\x07"
 PLAIN_KEY_BYTES_MAX = KEY_BYTES_MAX - 1 - len(PREFIX)
 

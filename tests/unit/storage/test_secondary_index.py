@@ -1,6 +1,7 @@
 import re
 from pathlib import Path
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,6 +13,8 @@ from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.secondary_index import SecondaryIndex
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, Opened, key, state
+
+pytestmark = pytest.mark.core
 
 NAMES = st.binary(min_size=1, max_size=3) | st.sampled_from([b"\0", b"\0\0", b"\1"])
 TEXTS = st.lists(st.sampled_from([b"\0", b"\1", b"a", b"\xff"]), max_size=3).map(b"".join)

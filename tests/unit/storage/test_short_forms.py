@@ -11,6 +11,8 @@ from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import Corrupted
 from dynamo.storage.records import seal, unseal, unseal_large_record
 
+pytestmark = pytest.mark.core
+
 PLACE, KEY, NOW_MS = b"\0\7k", b"k", 1_700_000_000_000
 
 

@@ -11,6 +11,8 @@ from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 
+pytestmark = pytest.mark.core
+
 OBJECTS = Table.OBJECTS
 KEYS = [b"%02d" % number for number in range(50)]
 READ_S = 0.001

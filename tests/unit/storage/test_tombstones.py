@@ -31,6 +31,8 @@ from tests.unit.storage.samples import (
     write_one,
 )
 
+pytestmark = pytest.mark.core
+
 K = key(b"k")
 LONG = key(b"k" * 600)
 

@@ -16,6 +16,8 @@ from tests.search import sized
 from tests.unit.storage.samples import A, B, CommitWaiter, blind, key, state, write_one
 from tests.unit.storage.tree_store import PARTITION, Opened
 
+pytestmark = pytest.mark.core
+
 KEYS = [key(b"k%d" % number) for number in range(12)]
 
 

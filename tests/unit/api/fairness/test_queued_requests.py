@@ -115,6 +115,7 @@ async def test_queued_write_starts_when_seats_are_free(write):
         assert success in await node.client.reader.read(1000)
 
 
+@pytest.mark.core
 @each_write
 @pytest.mark.parametrize("how", ["close", "reset"])
 @pytest.mark.parametrize("is_noticed", [True, False])

@@ -16,6 +16,8 @@ from dynamo.api.fairness.workloads import (
     describe_workload,
 )
 
+pytestmark = pytest.mark.core
+
 APP = (SMALL, b"default", b"app", "")
 JOB = (SMALL, b"default", b"job", "")
 UPLOADS = (LARGE, b"default", b"job", "")

@@ -12,6 +12,8 @@ from dynamo.client.network.failover import Failover
 from dynamo.client.requests import ClientRequest, EndpointAttempt
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
 
+pytestmark = pytest.mark.core
+
 READ = ClientRequest(method="GET", path="/")
 WRITE = ClientRequest(method="PUT", path="/")
 IDEMPOTENT = ClientRequest(method="PUT", path="/", is_idempotent=True)

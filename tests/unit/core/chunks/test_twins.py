@@ -20,6 +20,7 @@ def test_chunked_key_matches_inline_key():
         twins.run(Random(seed))
 
 
+@pytest.mark.sample_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "rule"),

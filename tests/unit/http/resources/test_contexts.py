@@ -12,6 +12,8 @@ from dynamo.core.ids import Key
 from dynamo.core.versioning.siblings import ShortContext
 from tests.support.http_client import serving
 
+pytestmark = pytest.mark.core
+
 CARTS = "/types/multi/buckets/carts"
 ANN, BOB = f"{CARTS}/keys/ann", f"{CARTS}/keys/bob"
 

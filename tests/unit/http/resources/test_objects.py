@@ -16,6 +16,8 @@ from dynamo.node.requests.tracing import Trace
 from tests.support.http_client import PLAIN
 from tests.unit.http.nodes import STARTED_AT_MS, add_members
 
+pytestmark = pytest.mark.core
+
 K = "/buckets/b/keys/k"
 M = "/types/multi/buckets/b/keys/k"
 PARTS = {"Accept": "multipart/mixed"}

@@ -11,6 +11,8 @@ from dynamo.errors import QuorumError
 from tests.support.http_client import PLAIN, serving
 from tests.unit.http.nodes import add_members, running
 
+pytestmark = pytest.mark.core
+
 SLOPPY = "sloppy_condition=true"
 IF_ABSENT = {**PLAIN, "If-None-Match": "*"}
 JSON = {"Content-Type": "application/json"}

@@ -22,6 +22,8 @@ from tests.support.http_client import connected, serving, serving_client
 from tests.unit.http.authenticated import front_end
 from tests.unit.http.nodes import running
 
+pytestmark = pytest.mark.core
+
 KEY = "/types/multi/buckets/b/keys/k"
 VERSIONS = f"{KEY}/versions"
 BUCKETS = ["/buckets/b", "/types/multi/buckets/b", "/types/one/buckets/b"]

@@ -52,6 +52,8 @@ from tests.unit.node.asking import ask
 from tests.unit.node.contexts import cluster_time, node_context, stores_with
 from tests.unit.storage.samples import A, B, CommitWaiter, key
 
+pytestmark = pytest.mark.core
+
 PARTITIONS = 256
 N1, N2 = NodeId("n1"), NodeId("n2")
 RING = ring_in_order((N1, N2), PARTITIONS)

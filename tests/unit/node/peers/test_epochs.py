@@ -4,6 +4,8 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 
+import pytest
+
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.cluster.placement import PlacementMember, first_placement
@@ -16,6 +18,8 @@ from dynamo.rpc.messages.placement import LearnPlacement, PlacementReply, ReadPl
 from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.unit.node.asking import ask
 from tests.unit.node.replicas import N1, N2, N3, Replicas
+
+pytestmark = pytest.mark.core
 
 AHEAD, PASSED = UnknownEpoch(""), StaleEpoch("")
 NOW, NEXT = (

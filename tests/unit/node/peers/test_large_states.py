@@ -34,6 +34,8 @@ from dynamo.rpc.messages.replicas import (
 from tests.unit.node.asking import ask
 from tests.unit.node.replicas import N1, Replicas
 
+pytestmark = pytest.mark.core
+
 A, B = Actor(b"actor__1"), Actor(b"actor__2")
 SMALL = encode_siblings(EMPTY.write(A, b"small", {}, 0))
 LARGE = encode_siblings(EMPTY.write(A, b"a" * 90, {}, 0).write(B, b"b" * 90, {}, 0))

@@ -24,6 +24,8 @@ from tests.unit.node.contexts import node_context, stores_with
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace, Replicas, record
 from tests.unit.storage.samples import TOMBSTONE, A, B, CommitWaiter, key, state
 
+pytestmark = pytest.mark.core
+
 OVERLOADED = Overloaded("too much to do")
 
 

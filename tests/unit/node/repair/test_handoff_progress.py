@@ -2,8 +2,12 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from dynamo.core.reports.local_copies import StallCause
 from dynamo.node.repair.handoff_progress import OUTAGE_S_MIN, STALLED_AFTER_S, HandoffProgress
+
+pytestmark = pytest.mark.core
 
 
 class Holder:

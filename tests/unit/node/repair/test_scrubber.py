@@ -33,6 +33,8 @@ from tests.unit.node.repair.scrubbed_store import (
 )
 from tests.unit.storage.samples import A, key, objects_read_on_loop, state
 
+pytestmark = pytest.mark.core
+
 
 def in_loop(
     scenario: Callable[[Kept], Coroutine[Any, Any, None]], *, limit_s: float = 3600.0

@@ -98,6 +98,7 @@ async def check_ends_alike(way, quorum):
         assert await outcome(few, hedged, held) == await outcome(every, of_all.done, held), held
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("r", "pr"), [(1, 0), (2, 0), (3, 0), (1, 2)])
 @pytest.mark.parametrize(
     "how", [{}, {"notfound_ok": False}, {"notfound_ok": False, "basic_quorum": True}]
@@ -116,6 +117,7 @@ async def test_hedged_read_matches_full_read_during_rebalance(r, notfound_ok):
     await check_ends_alike(route((), new=(N1, N2, N4)), quorum)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("notfound_ok", [True, False])
 @pytest.mark.parametrize(
     "way",

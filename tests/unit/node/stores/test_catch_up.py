@@ -1,6 +1,10 @@
 """A continuous stream of hints does not starve anti-entropy."""
 
+import pytest
+
 from dynamo.node.stores.catch_up import HINTS_S_MAX, BulkTransferTracker
+
+pytestmark = pytest.mark.core
 
 
 def test_continuous_hints_do_not_starve_anti_entropy():

@@ -13,6 +13,8 @@ from dynamo.node.transfers.staging import (
     StagingArea,
 )
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 async def staging():

@@ -18,6 +18,8 @@ from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_files import create_store
 from tests.unit.old_data.directories import convert
 
+pytestmark = pytest.mark.core
+
 HEADER_BYTES = 2 * mmap.PAGESIZE
 DAMAGES = {
     "header": lambda data: bytes(HEADER_BYTES) + data[HEADER_BYTES:],

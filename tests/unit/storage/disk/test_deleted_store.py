@@ -17,6 +17,8 @@ from dynamo.storage.engine import PutRow
 from dynamo.storage.tables import Table
 from tests.unit.storage.engines import committed
 
+pytestmark = pytest.mark.core
+
 LIMITS = LogLimits(bytes_max=2**16, keys_max=100, rest_s=0.005)
 ROW = PutRow(Table.OBJECTS, b"k", b"v")
 

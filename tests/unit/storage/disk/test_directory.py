@@ -13,6 +13,8 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
 from dynamo.storage.disk.directory import DataDirectory
 
+pytestmark = pytest.mark.core
+
 A = NodeId("a")
 
 

@@ -14,6 +14,8 @@ from dynamo.storage.disk.log import log_files
 from dynamo.storage.disk.log.frames import SALT_BYTES
 from dynamo.system import files
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def macos(monkeypatch):

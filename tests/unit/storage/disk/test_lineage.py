@@ -16,6 +16,8 @@ from dynamo.storage.disk.lineage import (
     record_process_start,
 )
 
+pytestmark = pytest.mark.core
+
 DRAWN = bytes(range(START_BYTES))
 
 

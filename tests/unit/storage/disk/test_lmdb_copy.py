@@ -15,6 +15,8 @@ from dynamo.storage.engine import PutRow
 from dynamo.storage.tables import Table
 from tests.unit.storage.engines import NO_LOG, committed
 
+pytestmark = pytest.mark.core
+
 KEYS = 50
 
 # Each batch writes its number twice: as the last one, and under one of the keys, over and over. The

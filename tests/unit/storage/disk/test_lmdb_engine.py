@@ -18,6 +18,8 @@ from dynamo.storage.engine import DeleteRow, PutRow, RemovalBatch
 from dynamo.storage.tables import Table
 from tests.unit.storage.engines import NO_LOG, committed, files_of_at_most, writes_cut_short
 
+pytestmark = pytest.mark.core
+
 OBJECTS = Table.OBJECTS
 
 

@@ -7,6 +7,8 @@ import pytest
 from dynamo.storage.disk.mounts import network_file_system
 from dynamo.system.files import parse_mountinfo, read_mount_table
 
+pytestmark = pytest.mark.core
+
 SAMPLE = r"""
 22 28 0:21 / /proc rw,relatime - proc proc rw
 28 1 259:1 / / rw,relatime shared:1 - ext4 /dev/nvme0n1p1 rw,discard

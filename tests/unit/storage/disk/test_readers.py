@@ -9,6 +9,8 @@ import pytest
 from chaos.simulation.loop import simulate
 from dynamo.storage.disk import readers
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def system(monkeypatch):

@@ -10,6 +10,8 @@ from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import StorageError
 from dynamo.storage.disk.restarts import RESTARTS_FILE, RESTARTS_MAX, RestartHistory
 
+pytestmark = pytest.mark.core
+
 DAY_S = 86_400
 
 

@@ -1,7 +1,11 @@
 """A nearly full store reclaims pages when values are replaced by smaller ones."""
 
+import pytest
+
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.tables import Table
+
+pytestmark = pytest.mark.core
 
 KEYS = [b"%06d" % number for number in range(3000)]
 

@@ -25,6 +25,8 @@ from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDis
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, CommitWaiter, key, state, texts, value
 
+pytestmark = pytest.mark.core
+
 N1, N2, N12 = NodeId("n1"), NodeId("n2"), NodeId("n12")
 K = key(b"k")
 LONG = key(b"k" * 600)

@@ -11,6 +11,8 @@ from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, CommitWaiter, key, state, texts
 
+pytestmark = pytest.mark.core
+
 KEY = key(b"k")
 LARGE = state(A, bytes(LARGE_STATE_BYTES_MIN))
 

@@ -14,6 +14,8 @@ from dynamo.storage.tables import Table
 from tests.support.processes import eventually
 from tests.unit.storage.engines import committed
 
+pytestmark = pytest.mark.core
+
 OBJECTS = Table.OBJECTS
 LIMITS = LogLimits(bytes_max=2**20, keys_max=64, rest_s=3600)
 OLD = {b"%02d" % number: b"old" for number in range(LIMITS.keys_max)}

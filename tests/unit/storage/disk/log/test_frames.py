@@ -17,6 +17,8 @@ from dynamo.storage.disk.log.frames import (
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.tables import Table
 
+pytestmark = pytest.mark.core
+
 SALT = b"saltsalt"
 GENERATION = 7
 
