@@ -21,7 +21,6 @@ jobs:
         command:
           - .ci/run lint site
           - .ci/run quick
-          - .ci/run bare lowest newest
           - .ci/run simulations
           - .ci/run lab
           - .ci/run processes

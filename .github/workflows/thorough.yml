@@ -18,7 +18,7 @@ jobs:
         shard: [1/9, 2/9, 3/9, 4/9, 5/9, 6/9, 7/9, 8/9, 9/9]
         include:
           - step: ids
-          - step: variants
+          - step: bare lowest newest variants
           - step: deployment
           - step: coverage
     runs-on: ubuntu-latest
