@@ -248,6 +248,7 @@ async def test_it(dynamo_simulation, is_strict):
 }
 
 
+@pytest.mark.sample_cases(3)
 @pytest.mark.parametrize("name", NEIGHBOURS)
 def test_fault_search_works_alongside_other_libraries(tmp_path, name):
     (tmp_path / "test_it.py").write_text(BRIEF + NEIGHBOURS[name])

@@ -125,6 +125,9 @@ async def test_old_conflict_policy_can_be_kept_in_the_settings(tmp_path):
             assert await conflict_policy(connection) == {"conflict_policy": policy}
 
 
+@pytest.mark.costly(
+    "unit/old_data/test_conversion.py", "test_old_member_stops_the_start_before_anything_changes"
+)
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("remedy", ["raise the level", "stop and convert"])
 async def test_previous_release_below_its_level_is_refused_but_opens(old, remedy, tmp_path):

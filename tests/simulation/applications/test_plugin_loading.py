@@ -136,6 +136,7 @@ def test_shadowing_package_is_reported_with_a_working_fix(run_pytest, module):
     assert "2 passed" in (output := run_pytest({"tests/__init__.py": ""})), output
 
 
+@pytest.mark.sample_cases(2)
 @pytest.mark.parametrize(
     ("conftest", "options", "variables"),
     [
