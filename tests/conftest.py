@@ -24,16 +24,15 @@ from tests.support.extras import installation_hint, missing_test_packages
 from tests.support.journal import Journal, read_journal
 from tests.support.selection import (
     CORE_FOLDERS,
-    SWARM_FOLDER,
     TESTS,
     cases_of_turn,
     find_core_modules,
     is_in_folders,
     is_in_quick_folder,
+    is_planted_bug_search,
     parse_shard,
     sample_combinations,
     spread_sample,
-    swarm_sample,
 )
 
 pytest_plugins = [
@@ -237,9 +236,8 @@ def _sample_of(item):
     """The group from which the regular tier runs a sample, and the sample's size; else None."""
     if marker := item.get_closest_marker("sample_cases"):
         return item.nodeid.partition("[")[0], marker.args[0]
-    if is_in_folders(item.path, SWARM_FOLDER):
-        parameters = item.callspec.params if hasattr(item, "callspec") else {}
-        return swarm_sample(item.path, item.originalname, parameters)
+    if is_planted_bug_search(item.path, item.originalname):
+        return item.path, 1
     return None
 
 

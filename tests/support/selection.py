@@ -36,11 +36,6 @@ CORE_FOLDERS = (
 
 _CORE_MARKER = b"pytest.mark.core"
 
-SWARM_FOLDER = "simulation/swarm"
-
-RANDOM_PLANS = 2
-"""How many of a swarm test's random plans the regular tier runs."""
-
 
 def is_in_quick_folder(path):
     if is_in_folders(path, "unit/chaos"):
@@ -60,16 +55,10 @@ def find_core_modules():
     ]
 
 
-def swarm_sample(file, function, parameters):
-    """The group of a slow test in `SWARM_FOLDER`, and how many of its cases the regular tier runs.
-
-    Returns None if the regular tier runs every case.
-    """
-    if re.search("^test_planted|detect", function):  # it checks the swarm rather than the store
-        return file, 1
-    if set(parameters) == {"offset"}:  # each offset from the run's seed gives another random plan
-        return f"{file}::{function}", RANDOM_PLANS
-    return None
+def is_planted_bug_search(path, function):
+    """Whether a test checks the swarm itself, by planting a bug and searching for it."""
+    is_named_so = function.startswith("test_planted") or "detect" in function
+    return is_named_so and is_in_folders(path, "simulation/swarm")
 
 
 @cache

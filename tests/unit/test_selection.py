@@ -9,14 +9,13 @@ import pytest
 from tests.support.extended import ThoroughDependencies
 from tests.support.selection import (
     CORE_FOLDERS,
-    RANDOM_PLANS,
     TESTS,
     find_core_modules,
     is_in_folders,
+    is_planted_bug_search,
     parse_shard,
     sample_combinations,
     spread_sample,
-    swarm_sample,
 )
 
 
@@ -51,17 +50,17 @@ def test_sampled_tests_keep_a_regular_case():
 
 
 @pytest.mark.parametrize(
-    ("function", "parameters", "expected"),
+    ("folder", "function", "expected"),
     [
-        ("test_planted_bug_gives_two_winners", ["bug"], ("file", 1)),
-        ("test_detects_ignored_context", [], ("file", 1)),
-        ("test_random_plan", ["offset"], ("file::test_random_plan", RANDOM_PLANS)),
-        ("test_workload_keeps_its_invariants", ["offset", "name"], None),
-        ("test_schedule_fails_only_with_planted_bug", ["bug", "schedule"], None),
+        ("swarm", "test_planted_bug_gives_two_winners", True),
+        ("swarm/late", "test_abandoned_write_that_starts_is_detected", True),
+        ("swarm", "test_schedule_fails_only_with_planted_bug", False),
+        ("membership", "test_failure_is_detected", False),
     ],
 )
-def test_swarm_samples_only_planted_bugs_and_random_plans(function, parameters, expected):
-    assert swarm_sample("file", function, parameters) == expected
+def test_planted_bug_search_is_recognized_only_in_the_swarm(folder, function, expected):
+    path = TESTS / "simulation" / folder / "test_new.py"
+    assert is_planted_bug_search(path, function) == expected
 
 
 @pytest.mark.parametrize(
