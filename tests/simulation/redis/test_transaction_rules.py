@@ -7,6 +7,7 @@ import pytest
 from msgspec import structs
 
 from chaos.simulation.world import until
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes.operations import SlotState, SwapSlot
 from dynamo.core.ids import Key
 from dynamo.errors import OutcomeUnknown
@@ -14,7 +15,7 @@ from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.extensions.transactions import resolver
 from dynamo.node.extensions.transactions.slots import SlotPool
 from dynamo.settings.schema import ClusterConfig
-from tests.simulation.support.copies import holders
+from tests.simulation.support.copies import holders, stored_key
 from tests.simulation.support.redis_clients import Error, redis, send
 from tests.simulation.support.redis_scenarios import THREE, story
 from tests.simulation.support.restoring import restore_dump, take_dump
@@ -178,6 +179,8 @@ def test_reader_applies_the_writes_that_a_lock_holds(monkeypatch):
         world.crash(first)
         await rename
         assert await redis(world, second, "SCARD new", "EXISTS old") == [len(members), 0]
+        key = stored_key(world, Key(*DATABASES[0], b"new"))
+        assert root_chunk_ids_in_encoded(world.node(second).stores.objects.get(key))
 
 
 @pytest.mark.parametrize(
