@@ -109,6 +109,20 @@ def test_transaction_is_answered_within_five_seconds_or_has_no_effect_if_its_cli
     in_world(1, THREE, scenario)
 
 
+def test_slow_node_does_not_delay_a_transaction_on_other_nodes_keys():
+    @story(FIVE)
+    async def _(world, *_primaries):
+        names = names_with_primaries(world, {"n5"}, {0})
+        for name in world.names[:4]:
+            world.network.link(name, "n5").base_s = world.network.link("n5", name).base_s = 0.8
+        await asyncio.sleep(5)
+        for _ in range(10):
+            began_s = world.loop.time()
+            assert await redis(world, "n1", f"MSET {next(names)} 1 {next(names)} 1") == ["OK"]
+            assert world.loop.time() < began_s + 1
+            await asyncio.sleep(0.5)
+
+
 def test_transaction_that_waits_for_an_unavailable_key_does_not_block_its_other_keys():
     @story(FIVE)
     async def _(world, *_primaries):

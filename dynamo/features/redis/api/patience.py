@@ -47,6 +47,8 @@ class ClientPatience:
 
     async def confirm(self, remaining_s: float) -> float:
         """Wait until a commit cannot outlast the client, and return the deadline for the reply."""
+        if self._client is not None and self._client.check_write is not None:
+            self._client.check_write()  # the node may have been frozen
         elapsed_s = self._clock_s() - self._began_s
         if elapsed_s + remaining_s < EXPECTED_REPLY_S_MAX:
             return min(self._began_s + REPLY_S_MAX, self._clock_s() + self._timeout_s)

@@ -412,8 +412,9 @@ class TransactionAttempt:
         transaction = self._transaction
         assert transaction.confirm is not None, "its batch has set it"
         self._progressed_s = math.inf
-        locking_s = self._ctx.clock_s() - self._locking_began_s  # the apply takes about as long
-        until_s = await transaction.confirm(locking_s + self._transit_s)
+        # The apply takes about as long as the locks did. A slow link counts only if they used it.
+        locking_s = self._ctx.clock_s() - self._locking_began_s
+        until_s = await transaction.confirm(locking_s + min(self._transit_s, locking_s))
         transaction.require_wanted()
         self._progressed_s = self._ctx.clock_s()
         if self._slot is None:
@@ -487,18 +488,20 @@ class TransactionAttempt:
         `PATIENCE_S_MIN`, so until then only a later write can have replaced it.
         """
         self._writes = {}
+        discarded: dict[Key, DynamoError] = {}
 
         def record(key: Key, request: AnyUpdateRequest) -> None:
             if not self._lock.slot:
                 self._progressed_s = self._ctx.clock_s()
                 is_late = self._progressed_s - self.began_s >= PATIENCE_S_MIN
                 if is_late and not request.results[0].number:
-                    raise OutcomeUnknown("the write stalled, and another request has unlocked it")
+                    discarded[key] = OutcomeUnknown("the write stalled, and its lock was removed")
             on_applied(key)
 
         step = ReleaseLock(self.id)
         updates = {key: (step, *writes) for key, writes in self._chosen.items()}
-        return await self._steps.release(updates, until_s, record, self._stored_sizes)
+        errors = await self._steps.release(updates, until_s, record, self._stored_sizes)
+        return errors | discarded
 
     async def release(self) -> None:
         """Remove the locks of an attempt that certainly has not committed, and never will."""

@@ -30,9 +30,6 @@ from dynamo.rpc.messages.transactions import ForwardTransaction, TransactionDone
 FORWARDED_MAX: Final = 2048
 """The most transactions of other nodes that a node drives at once."""
 
-CONSENT_S_MAX: Final = 1.0
-"""The sender takes a transaction back if it is not asked for its consent within this time."""
-
 _unpack_operations = make_unpacker(list[tuple[Key, list[Operation]]], "a forwarded transaction")
 _unpack_results = make_unpacker(list[list[Result]], "the results of a transaction")
 
@@ -83,7 +80,7 @@ class TransactionRouter(Part):
         if len(operations) > COMBINED_BYTES_MAX:
             return None
         message = ForwardTransaction(operations, self._ctx.rng.getrandbits(62) + 1)
-        timeout = asyncio.timeout(CONSENT_S_MAX)
+        timeout = asyncio.timeout(self._liveness.patience_s())  # for the request for consent
 
         def consent() -> bool:
             transaction.require_wanted()
