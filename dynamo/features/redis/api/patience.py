@@ -19,7 +19,6 @@ OVERTIME_S_MAX: Final = 60.0
 HALF_CLOSE_S_MAX: Final = 0.5
 """A client that closes its side sooner than this after a command may still read the reply."""
 
-EXPECTED_REPLY_S_MAX: Final = 4.4
 REPLY_S_MAX: Final = 4.8
 DEPARTURE_S_MAX: Final = 5.5
 """A transaction either replies by `REPLY_S_MAX`, or commits only after `DEPARTURE_S_MAX`."""
@@ -50,7 +49,7 @@ class ClientPatience:
         if self._client is not None and self._client.check_write is not None:
             self._client.check_write()  # the node may have been frozen
         elapsed_s = self._clock_s() - self._began_s
-        if elapsed_s + remaining_s < EXPECTED_REPLY_S_MAX:
+        if elapsed_s + remaining_s < REPLY_S_MAX:
             return min(self._began_s + REPLY_S_MAX, self._clock_s() + self._timeout_s)
         await asyncio.sleep(DEPARTURE_S_MAX - elapsed_s)
-        return self._clock_s() + self._timeout_s + 2 * remaining_s
+        return self._clock_s() + self._timeout_s + 2 * elapsed_s

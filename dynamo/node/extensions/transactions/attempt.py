@@ -58,6 +58,9 @@ _REREADS_MAX: Final = 3
 _REREADS_S_MAX: Final = 0.25
 _VALIDATIONS_MAX: Final = _REREADS_MAX + 5
 
+_COMMIT_IN_VALIDATIONS: Final = 6
+"""The commit and the apply take this many times the round trips and CPU time of a validation."""
+
 _HANDOVER_PAUSES_S: Final = (0.005, 0.02)
 """An attempt that has waited for one key gives that key's last holder time to unlock the others."""
 
@@ -164,6 +167,7 @@ class TransactionAttempt:
         self.has_locked_stale = False
         self.began_s = self._locking_began_s = self._progressed_s = self._ctx.clock_s()
         self._transit_s = self._liveness.transit_s()
+        self._validation_s = 0.0
         self._transaction = transaction
         self._deadlines = deadlines
         self._operations = dict(transaction.operations)
@@ -358,12 +362,14 @@ class TransactionAttempt:
             if not self._is_unchanged(key, request.state):
                 stale.append(key)
 
+        began_s = self._ctx.clock_s()
         skipped = self._writes if self._commit_validates_locks() else self._read_last
         await self._run(
             [key for key in self._operations if key not in skipped],
             lambda key: self._steps.read_majority(key, self._request_deadline_s()),
             check,
         )
+        self._validation_s = self._ctx.clock_s() - began_s
         if self._view.generations.changes != self._flushes:
             raise LockConflict("a bucket was flushed")
         if self._ctx.clock_s() - self.began_s > 3 * self._ctx.cluster.stragglers_s_max:
@@ -412,9 +418,10 @@ class TransactionAttempt:
         transaction = self._transaction
         assert transaction.confirm is not None, "its batch has set it"
         self._progressed_s = math.inf
-        # The apply takes about as long as the locks did. A slow link counts only if they used it.
+        # Either measurement can include a delay that will not recur, such as a new Paxos term.
         locking_s = self._ctx.clock_s() - self._locking_began_s
-        until_s = await transaction.confirm(locking_s + min(self._transit_s, locking_s))
+        remaining_s = min(_COMMIT_IN_VALIDATIONS * self._validation_s, locking_s + self._transit_s)
+        until_s = await transaction.confirm(remaining_s)
         transaction.require_wanted()
         self._progressed_s = self._ctx.clock_s()
         if self._slot is None:
