@@ -43,6 +43,7 @@ class Request:
         timeout_s: how long the node may work on it.
         steps: how many requests it consists of, if it is a pipeline.
         replica_sets: the primaries of its keys. A key that is moving has several sets.
+        outsiders: the nodes that own no ring partition yet, and so are not healthy stand-ins.
         spare: how many replicas the quorum of its bucket's `n_val` can do without.
         failure: why it was not served; empty if it was.
     """
@@ -57,6 +58,7 @@ class Request:
     began_s: float = 0.0
     ended_s: float = math.inf
     replica_sets: set[frozenset[str]] = field(default_factory=set)
+    outsiders: set[str] = field(default_factory=set)
     spare: float = math.inf
     is_moving: bool = False
     failure: str = ""
@@ -98,6 +100,8 @@ class GuaranteeTable:
         node = self._site.world.machines[request.node].node
         if node is None or not node.is_serving:
             return
+        placement = node.view.placement
+        request.outsiders |= set(self._site.world.names) - set(placement.replica_nodes)
         for key in request.keys:
             n = node.view.properties.properties_of(key[:2]).n_val
             preference = node.view.preference_list(encode_key(key), n)
@@ -134,7 +138,7 @@ class GuaranteeTable:
 
     def _has_quorum(self, request, faults):
         site = self._site
-        staying = [node for node in site.world.names if node not in site.leaving]
+        staying = set(site.world.names) - site.leaving - request.outsiders
         for replicas in request.replica_sets:
             candidates = replicas if request.needs is Needs.MAJORITY else staying
             size = max(len(replicas) // 2 + 1, len(replicas) - request.spare)
