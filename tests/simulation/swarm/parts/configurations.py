@@ -4,8 +4,10 @@ from dataclasses import replace
 from itertools import permutations, product
 
 from chaos.checkers.recordings.values import make_incompressible_text
+from dynamo.core.chunks.workspace import LEAF_BYTES
 from dynamo.core.ids import Bucket
 from tests.simulation.regions.globe import LINK_PORT, Globe
+from tests.simulation.support.chunks import small_chunks
 from tests.simulation.swarm.cluster.plans import SLOW_READ_S
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.engine.part import OneOf, Part
@@ -52,6 +54,10 @@ class SlowLinks(Part):
     name = "slow-links"
     weight = 2
     round_trip_s = OneOf(0.02, 0.1, 0.1, 0.2, 0.3, 0.4)
+
+    def installed(self):
+        """Undo the tiny chunks of a seed, with which a short list takes many round trips."""
+        return small_chunks(LEAF_BYTES) if self.round_trip_s > 0.1 else super().installed()
 
     def prepare_machines(self, world):
         self.site.round_trip_s = self.round_trip_s
