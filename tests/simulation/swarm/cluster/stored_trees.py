@@ -69,7 +69,8 @@ def wrong_partitions(engine, trees, partitions):
 def _are_right(held, digests, trees, leaves):
     built = defaultdict(lambda: HashTree(leaves))
     for key, digest in digests.items():
-        for name in trees.n_of(key), *filter(key.startswith, trees.stored.shared):
+        prefixes = list(filter(key.startswith, trees.stored.shared))
+        for name in trees.n_of(key), *prefixes[:1]:  # a key belongs to its first prefix
             built[name].toggle_digest(key_position_in_tree(key), digest)
     return held.key_count == len(digests) and _leaves(held | held.shares) == _leaves(built)
 
