@@ -34,6 +34,7 @@ from dynamo.errors import DynamoError, NotAtomic, OutcomeUnknown
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.transactions.liveness import PATIENCE_S_MIN, Liveness
 from dynamo.node.extensions.transactions.requests import (
+    IN_FLIGHT_BYTES_MAX,
     LARGE_BYTES,
     PAUSE_S_MAX,
     StepRunner,
@@ -57,6 +58,7 @@ ABORT_AFTER_MS: Final = 1500
 _REREADS_MAX: Final = 3
 _REREADS_S_MAX: Final = 0.25
 _VALIDATIONS_MAX: Final = _REREADS_MAX + 5
+_EXTRA_S_PER_BYTE: Final = 2e-7
 
 _COMMIT_IN_VALIDATIONS: Final = 6
 """The commit and the apply take this many times the round trips and CPU time of a validation."""
@@ -124,7 +126,7 @@ class Deadlines(NamedTuple):
     Attributes:
         waits_until_s: an attempt may begin, or wait for another's lock, until this time.
         timeout_at_s: each request of an attempt gets the time from the attempt's start until then,
-            and more on slow links.
+            and more for slow links and large values.
         ends_s: no request of `prepare` runs after this time.
     """
 
@@ -159,7 +161,11 @@ class TransactionAttempt:
     """
 
     def __init__(
-        self, services: AttemptServices, transaction: Transaction, deadlines: Deadlines
+        self,
+        services: AttemptServices,
+        transaction: Transaction,
+        deadlines: Deadlines,
+        written_bytes: int,
     ) -> None:
         self._ctx, self._view, self._steps, self._slots, self._liveness = services
         self.id = self._ctx.rng.getrandbits(62) + 1
@@ -170,6 +176,7 @@ class TransactionAttempt:
         self._validation_s = 0.0
         self._transaction = transaction
         self._deadlines = deadlines
+        self._written_bytes = written_bytes
         self._operations = dict(transaction.operations)
         self._lock = Lock(self.id, timeout_ms=ABORT_AFTER_MS)
         if self._view.level >= LOCKED_WRITES_LEVEL:
@@ -188,11 +195,20 @@ class TransactionAttempt:
 
     def is_progressing(self) -> bool:
         """Rule 7: whether waiters should leave its locks alone, as a request has just succeeded."""
-        return self._ctx.clock_s() - self._progressed_s < self._liveness.patience_s()
+        return self._ctx.clock_s() - self._progressed_s < self._patience_s()
+
+    def _patience_s(self) -> float:
+        return self._liveness.patience_s() + self._transfer_s()
+
+    def _transfer_s(self) -> float:
+        """The extra time for the values in flight, which a lock rewrites."""
+        stored_bytes = min(self._stored_sizes.total_bytes, 2 * IN_FLIGHT_BYTES_MAX)
+        return (stored_bytes + self._written_bytes) * _EXTRA_S_PER_BYTE
 
     def _request_deadline_s(self) -> float:
         _, timeout_at_s, ends_s = self._deadlines
-        return min(self._ctx.clock_s() + timeout_at_s - self.began_s + self._transit_s, ends_s)
+        timeout_s = timeout_at_s - self.began_s + self._transit_s + self._transfer_s()
+        return min(self._ctx.clock_s() + timeout_s, ends_s)
 
     # -- prepare -----------------------------------------------------------------------------------
 
@@ -517,7 +533,7 @@ class TransactionAttempt:
         if self._writes:
             unlock = (ReleaseLock(self.id),)
             clock_s = self._ctx.clock_s
-            timeout_s = self._liveness.patience_s()
+            timeout_s = self._patience_s()
             await self._steps.run_all(
                 self._writes,
                 lambda key: self._steps.update(key, unlock, clock_s() + timeout_s),

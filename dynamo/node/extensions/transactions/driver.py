@@ -49,7 +49,7 @@ class TransactionDriver:
         reason = "other transactions hold its keys"
         locks_all = False
         while self._clock_s() < deadlines.waits_until_s:
-            attempt = TransactionAttempt(self._services, transaction, deadlines)
+            attempt = TransactionAttempt(self._services, transaction, deadlines, batch.size_bytes)
             is_prepared = False
             try:
                 with self._services.liveness.answering(attempt.id, attempt.is_progressing):

@@ -33,6 +33,7 @@ SWEEP_PAUSE_S: Final = 5.0
 """The pause between sweeps. A record is finished by the second sweep that finds it."""
 
 RESOLVE_S_MAX: Final = 4.0
+UNLOCK_S_MAX: Final = 20.0  # it rewrites the value, which may be large
 RESOLVING_MAX: Final = 256
 
 BLOCKED_S: Final = 3 * SWEEP_PAUSE_S
@@ -122,7 +123,7 @@ class LockResolver(Part):
                 await asyncio.sleep(began_s + PATIENCE_S_MIN - clock_s())
             update = await self.decide(key, lock, clock_s() + RESOLVE_S_MAX)
             obstacle = "a key cannot be unlocked"
-            await self._steps.update(key, update, clock_s() + RESOLVE_S_MAX)
+            await self._steps.update(key, update, clock_s() + UNLOCK_S_MAX)
             self._resolved_count += 1
             self._blocked.pop(lock.attempt_id, None)
         except DynamoError as error:
@@ -180,8 +181,8 @@ class LockResolver(Part):
     async def _finish(self, slot: Key, attempt_id: int) -> None:
         """Apply a slot's record to all its keys, and only then empty the slot (rule 6)."""
 
-        def deadline_s() -> float:
-            return self._ctx.clock_s() + RESOLVE_S_MAX
+        def deadline_s(timeout_s: float = RESOLVE_S_MAX) -> float:
+            return self._ctx.clock_s() + timeout_s
 
         obstacle = "the commit record cannot be read"
         try:
@@ -198,7 +199,7 @@ class LockResolver(Part):
                 }
                 errors = await self._steps.run_all(
                     updates,
-                    lambda key: self._steps.update(key, updates[key], deadline_s()),
+                    lambda key: self._steps.update(key, updates[key], deadline_s(UNLOCK_S_MAX)),
                     stops_at_error=False,
                 )
                 for error in errors.values():
