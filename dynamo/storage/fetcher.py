@@ -36,12 +36,19 @@ class _Fetch:
 
     Attributes:
         large: the key of the large object to read into memory, if any.
+        written: the keys for which it also loads the rows that a write needs.
     """
 
     def __init__(
-        self, keys: Sequence[bytes], large: bytes | None, until_s: float, on_done: OnFetched
+        self,
+        keys: Sequence[bytes],
+        written: Sequence[bytes],
+        large: bytes | None,
+        until_s: float,
+        on_done: OnFetched,
     ) -> None:
         self.keys = keys
+        self.written = frozenset(written)
         self.large = large
         self._on_done: OnFetched | None = on_done
         self._timer = asyncio.get_running_loop().call_at(until_s, self.end)
@@ -134,9 +141,14 @@ class ObjectPrefetcher:
         Keys that were just fetched count as cached. `written` are the keys that will be written.
         """
         missing = self._uncached_among(list(filterfalse(self._ready.__contains__, keys)), ())
-        if written := [key for key in written if key not in missing and key not in self._ready]:
-            missing |= self._uncached_among((), written)
+        unknown = [key for key in written if not (key in missing or self._is_ready_for_write(key))]
+        if unknown:
+            missing |= self._uncached_among((), unknown)
         return missing
+
+    def _is_ready_for_write(self, key: bytes) -> bool:
+        """Whether a key was just fetched for a write. A fetch for a read leaves out its hints."""
+        return key in self._ready and key in self._ready[key].written
 
     def _uncached_among(self, keys: Sequence[bytes], written: Sequence[bytes]) -> set[bytes]:
         return {
@@ -204,7 +216,7 @@ class ObjectPrefetcher:
             written: the keys that will be written, as for `keys_to_fetch`.
         """
         large = list(filter(self._large.__contains__, keys)) if self._large.exist else []
-        fetch = _Fetch(keys, large[0] if large else None, until_s, on_done)
+        fetch = _Fetch(keys, written, large[0] if large else None, until_s, on_done)
         rows = self._small_rows(keys, written)
         for key in large[1:]:
             rows.setdefault(Table.OBJECTS, {})[self._storage_key(key)] = key
@@ -239,7 +251,7 @@ class ObjectPrefetcher:
         Requests for large objects are never batched.
         """
         small = list(filterfalse(self._large.__contains__, keys)) if self._large.exist else keys
-        fetch = _Fetch(small, None, until_s, lambda _is_in_time: then())
+        fetch = _Fetch(small, written, None, until_s, lambda _is_in_time: then())
         self._prefetch(fetch, self._small_rows(keys, written))
 
     async def read_key_and_state_at(self, storage_key: bytes) -> _StateBefore:

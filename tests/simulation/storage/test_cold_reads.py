@@ -9,6 +9,7 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
+from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.core.values import Value
@@ -64,6 +65,29 @@ def test_cold_read_and_overwrite_do_not_block_event_loop(at, size_bytes):
         assert seen_in(await get(world, at, KEY, READ)).values == {"new"}
 
     in_world(1, replace(COLD, nodes=4), scenario)
+
+
+def test_write_fetches_hints_although_a_read_has_just_fetched_its_key():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "old", WRITE)
+        world.crash("n3")
+        await asyncio.sleep(3)
+        for name in "abcdefgh":  # some of these leave a hint on n1
+            await put(world, "n1", key_of(name), "hinted", WriteQuorum(n=3, w=2))
+        await asyncio.sleep(1)
+        fetcher = world.node("n1").stores.objects.fetcher
+        key = encode_key(KEY)
+        needed = asyncio.Queue()
+
+        async def fetch_for_read(_node):
+            until_s = world.loop.time() + 1
+            fetcher.fetch([key], until_s, lambda _: needed.put_nowait(fetcher.keys_to_fetch([key])))
+
+        await world.call("n1", fetch_for_read)
+        assert await needed.get() == {key}
+
+    in_world(1, COLD, scenario)
 
 
 @pytest.mark.parametrize("at", ["n1", "n2", "n3", "n4"])
