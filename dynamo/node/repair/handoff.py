@@ -39,6 +39,7 @@ from dynamo.node.calls import Send, has_stored_state, in_background
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.peers.slow_links.transfers import ReplyLost
 from dynamo.node.repair.handoff_progress import HandoffProgress
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.pipeline import ConcurrentSteps, RepairPipeline
@@ -402,7 +403,7 @@ class Handoff(Part):
     def _check_reply(self, node: NodeId, reply: Reply | DynamoError) -> DeliveryOutcome:
         """Classify a reply, and log it if it is a rejection that was not logged recently."""
         outcome = _outcome_of(reply)
-        if outcome is DeliveryOutcome.REFUSED:
+        if outcome is DeliveryOutcome.REFUSED and not isinstance(reply, ReplyLost):
             now_s = self._clock_s()
             subject = (node, type(reply).__name__)
             if not self._log_rates.acquire_or_get_wait_s(subject, 1, now_s):
@@ -510,6 +511,8 @@ class Handoff(Part):
 def _outcome_of(reply: Reply | DynamoError) -> DeliveryOutcome:
     if isinstance(reply, Done):
         return DeliveryOutcome.DELIVERED
+    if isinstance(reply, ReplyLost):  # the target responds, so ask whether it has the write
+        return DeliveryOutcome.REFUSED
     if isinstance(reply, PeerError | Overloaded):
         return DeliveryOutcome.UNANSWERED
     return DeliveryOutcome.REFUSED

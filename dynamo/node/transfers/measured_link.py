@@ -32,6 +32,13 @@ from dynamo.rpc.messages.transfers import PieceStored
 FIRST_WINDOW_BYTES: Final = 16 * 2**10
 """About half a second of the slowest supported link. A fast link doubles it in each round trip."""
 
+BYTES_PER_S_MIN: Final = 10_000
+"""A third of the slowest supported link. Transfers yield to other traffic only down to this rate.
+
+Bursts of small reads delay the pings even if the link is idle between them. On a long round trip,
+the smallest window alone would then use only a small part of the spare bandwidth.
+"""
+
 DELAY_S_MAX: Final = 0.25
 """The target for the delay that transfers add to other messages."""
 
@@ -112,7 +119,9 @@ class MeasuredLink:
         self._usual_round_trip_s = usual_round_trip_s
         self._loop = asyncio.get_running_loop()
         self._target_s = min(DELAY_S_MAX, timeout_s / 4)
-        self.window = CongestionWindow(self._target_s, FIRST_WINDOW_BYTES)
+        self.window = CongestionWindow(
+            self._target_s, FIRST_WINDOW_BYTES, bytes_per_s_min=BYTES_PER_S_MIN
+        )
         self.is_slow = False
         self.is_crowded = False
         self.transfers: list[PieceTransfer[Any]] = []

@@ -18,6 +18,8 @@ BYTES_MIN: Final = 2 * 2**10
 BYTES_MAX: Final = 8 * 2**20
 """The largest congestion window. It allows 100 MB a second at a round trip of 80 ms."""
 
+_FLOOR_ROUND_TRIP_S_MAX: Final = 0.5  # the longest round trip for which repair is guaranteed
+
 
 class TrafficLane(enum.Enum):
     """The class of traffic that a message belongs to."""
@@ -51,10 +53,18 @@ class CongestionWindow:
         size_bytes: what each class of traffic may have in flight, apart from its last message.
     """
 
-    def __init__(self, target_s: float, size_bytes: int) -> None:
-        """`target_s` is the delay that the window may add to the link's own round trip."""
+    def __init__(self, target_s: float, size_bytes: int, *, bytes_per_s_min: int = 0) -> None:
+        """Create a window of `size_bytes`.
+
+        Args:
+            target_s: the delay that the window may add to the link's own round trip.
+            size_bytes: its initial size.
+            bytes_per_s_min: the rate below which it does not yield to other traffic.
+        """
         self.size_bytes = size_bytes
         self._target_s = target_s
+        self._bytes_per_s_min = bytes_per_s_min
+        self._floor_bytes = BYTES_MIN
         self._round_trip_s = math.inf
         self._in_flight_bytes = dict.fromkeys(TrafficLane, 0)
         self._turns = {lane: asyncio.Lock() for lane in TrafficLane}
@@ -95,8 +105,10 @@ class CongestionWindow:
         """Record a ping's round trip. The shortest is taken as the idle link's round trip."""
         # A delay that persists at the smallest window means a longer network route, so forget the
         # old minimum.
-        before_s = math.inf if self.size_bytes == BYTES_MIN else self._round_trip_s
+        before_s = math.inf if self.size_bytes <= self._floor_bytes else self._round_trip_s
         self._round_trip_s = min(before_s, round_trip_s)
+        floor_s = min(self._round_trip_s, _FLOOR_ROUND_TRIP_S_MAX)
+        self._floor_bytes = max(int(self._bytes_per_s_min * floor_s), BYTES_MIN)
 
     def delay_s(self, round_trip_s: float) -> float:
         """How much longer a round trip has taken than it does on the idle link."""
@@ -120,5 +132,5 @@ class CongestionWindow:
         self.shrink_to(flight.window_bytes / 4)
 
     def shrink_to(self, size_bytes: float) -> None:
-        """Make the window at most this large, but no smaller than `BYTES_MIN`."""
-        self.size_bytes = max(min(self.size_bytes, int(size_bytes)), BYTES_MIN)
+        """Make the window at most this large, but no smaller than its minimum rate requires."""
+        self.size_bytes = max(min(self.size_bytes, int(size_bytes)), self._floor_bytes)

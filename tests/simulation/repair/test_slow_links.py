@@ -17,6 +17,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import RequestError
+from dynamo.node.peers.slow_links.handler import SlowLinkRequestHandler
 from dynamo.node.repair.handoff import Handoff
 from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages import transfers
@@ -106,6 +107,27 @@ def test_early_delivery_brings_a_large_hint():
         await until(lambda: not hints(world, KEY), within_s=5)
 
     with_repairs("handoff", scenario)
+
+
+def test_hint_is_dropped_soon_if_a_reset_loses_the_reply_to_its_last_message(monkeypatch):
+    async def scenario(world):
+        handle = SlowLinkRequestHandler._handle_enclosed
+        has_reset = asyncio.Event()
+
+        def handle_and_reset(handler, call, incoming):
+            handle(handler, call, incoming)
+            if not (call.data or has_reset.is_set()):
+                has_reset.set()
+                world.network.reset(incoming.node, "n3")
+
+        await stop(world, "n3")
+        await write_large_value(world)
+        monkeypatch.setattr(SlowLinkRequestHandler, "_handle_enclosed", handle_and_reset)
+        await start_behind_bottleneck(world, "n3")
+        await asyncio.wait_for(has_reset.wait(), repair_s_max(VALUE_BYTES))
+        await until(lambda: has(world, "n3") and not hints(world, KEY), within_s=5)
+
+    with_repairs("handoff", scenario, handoff_interval_s=10.0)
 
 
 def test_link_does_not_idle_while_the_disk_of_a_distant_target_commits():

@@ -13,13 +13,14 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from typing import Any, Final
 
-from dynamo.errors import DynamoError, Overloaded, PeerLost, PeerUnreachable
+from dynamo.errors import DynamoError, Overloaded, PeerError, PeerLost, PeerUnreachable
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.slow_links.transfers import (
     OUTAGE_S_MAX,
     KeyIsArriving,
     PeerTransfer,
     ReplyDownload,
+    ReplyLost,
     RequestUpload,
 )
 from dynamo.node.transfers.measured_link import MeasuredLink
@@ -130,7 +131,8 @@ class SlowLinkCall:
             reply = await link.call(message, timeout_s, self._whole_lane, size_bytes)
         except DynamoError as error:
             if could_have_effect and error.definite:
-                raise PeerLost(f"{link.node} did not reply to a request: {error}") from None
+                lost = PeerLost if isinstance(error, PeerError) else ReplyLost
+                raise lost(f"{link.node} did not reply to a request: {error}") from None
             self._may_have_effect = not error.definite
             raise
         link.reply_bytes[kind] = payload_bytes(reply)

@@ -31,6 +31,10 @@ class KeyIsArriving(Overloaded):
     """The peer is already receiving the key of this transfer from another node."""
 
 
+class ReplyLost(PeerLost):
+    """The peer has rejected a repeated message, perhaps because it has handled the first copy."""
+
+
 class PeerTransfer(PieceTransfer[_T]):
     """The base class of both directions. Only a repair resumes, since a client is waiting."""
 
@@ -42,6 +46,8 @@ class PeerTransfer(PieceTransfer[_T]):
         self._link = link
         self._piece_bytes_max = min(PIECE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
         self._timeout_s = ctx.cluster.stragglers_s_max
+        # A reset before the first piece must not end a repair whose other transfers resume.
+        self._advanced_s = link.piece_arrived_s
 
     def _window(self) -> CongestionWindow:
         return self._link.window
@@ -51,7 +57,7 @@ class PeerTransfer(PieceTransfer[_T]):
         return min(size_bytes, self._piece_bytes_max)
 
     def _can_resume_after(self, error: DynamoError) -> bool:
-        return isinstance(error, PeerError)
+        return isinstance(error, PeerError) and not isinstance(error, ReplyLost)
 
     async def _call(self, message: Request[R], size_bytes: int) -> R:
         return await self._link.call(message, self._timeout_s, self._lane, size_bytes)
