@@ -13,6 +13,7 @@ from chaos.simulation.links import Cut
 from dynamo.core.ids import Key
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.server.set_runs import KEYS_MIN
+from dynamo.node.extensions.transactions.attempt import TransactionAttempt
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error, RedisConnection, redis, send
 from tests.simulation.support.redis_scenarios import THREE, story
@@ -107,6 +108,42 @@ def test_transaction_is_answered_within_five_seconds_or_has_no_effect_if_its_cli
         assert await redis(world, "n2", "GET a") == ["1" if reply else None]
 
     in_world(1, THREE, scenario)
+
+
+@pytest.mark.parametrize("delay_s", [0.14, 0.15, 0.16, 0.17])
+def test_outcome_is_known_without_a_fault_if_every_step_is_forwarded(delay_s):
+    @story(FIVE)
+    async def _(world, *_primaries):
+        names = names_with_primaries(world, {"n1"}, {0})
+        await delay_links(world, delay_s)
+        for _ in range(4):
+            assert await redis(world, "n1", f"MSET {next(names)} 1 {next(names)} 1") == ["OK"]
+
+
+def test_transaction_waits_for_a_rival_until_its_timeout(monkeypatch):
+    @story()
+    async def _(world, first, second, _third):
+        monkeypatch.setattr(TransactionAttempt, "is_progressing", lambda _attempt: True)
+        has_stopped, may_continue = stall_next_step(monkeypatch, "commit")
+        rival = asyncio.create_task(redis(world, first, *TRANSFER))
+        await has_stopped.wait()
+        world.loop.call_later(3.5, may_continue.set)
+        assert (await redis(world, second, *TRANSFER))[-1] == [-10, 10]
+        await rival
+
+
+@pytest.mark.parametrize(("delay_s", "reads_max"), [(0.1, 1), (0.2, 2)])
+def test_read_resolves_an_abandoned_lock_even_if_it_times_out(monkeypatch, delay_s, reads_max):
+    @story(FIVE)
+    async def _(world, first, second, _third):
+        await delay_links(world, delay_s)
+        has_stopped, _ = stall_next_step(monkeypatch, "commit")
+        transfer = asyncio.create_task(send(world, first, *TRANSFER))
+        await has_stopped.wait()
+        world.crash(first)
+        await asyncio.gather(transfer, world.start(first), asyncio.sleep(20))
+        replies = [await send(world, second, "GET a") for _ in range(reads_max)]
+        assert replies[-1] == [None]
 
 
 def test_slow_node_does_not_delay_a_transaction_on_other_nodes_keys():

@@ -63,6 +63,8 @@ _EXTRA_S_PER_BYTE: Final = 2e-7
 _COMMIT_IN_VALIDATIONS: Final = 6
 """The commit and the apply take this many times the round trips and CPU time of a validation."""
 
+_PROBES_IN_VALIDATIONS: Final = 2.5  # two round trips, and a margin for the disks
+
 _HANDOVER_PAUSES_S: Final = (0.005, 0.02)
 """An attempt that has waited for one key gives that key's last holder time to unlock the others."""
 
@@ -437,6 +439,8 @@ class TransactionAttempt:
         # Either measurement can include a delay that will not recur, such as a new Paxos term.
         locking_s = self._ctx.clock_s() - self._locking_began_s
         remaining_s = min(_COMMIT_IN_VALIDATIONS * self._validation_s, locking_s + self._transit_s)
+        # On a slow link, the commit and the apply may each probe their coordinator first.
+        remaining_s += min(_PROBES_IN_VALIDATIONS * self._validation_s, self._transit_s)
         until_s = await transaction.confirm(remaining_s)
         transaction.require_wanted()
         self._progressed_s = self._ctx.clock_s()

@@ -132,10 +132,10 @@ class Batch:
             until_s = now_s + _COMBINED_TIME_FRACTION * (deadline_s - now_s)
         elif transaction.on_key_failed is not None:
             until_s = min(self.requests[0].queued_s + UNREQUESTED_S_MAX, deadline_s)
+        elif transaction.overtime_s_max:  # it needs no time in reserve for the commit
+            return Deadlines(deadline_s, deadline_s, deadline_s + transaction.overtime_s_max)
         else:
             until_s = now_s + _WAITING_TIME_FRACTION * (deadline_s - now_s)
-            if transaction.overtime_s_max:
-                return Deadlines(until_s, deadline_s, deadline_s + transaction.overtime_s_max)
         return Deadlines(until_s, until_s, until_s)
 
     async def _confirm(self, remaining_s: float) -> float:
