@@ -32,6 +32,7 @@ class Needs(enum.Enum):
     MAJORITY = "a majority of each key's primaries"
     ANY_NODES = "a quorum of any nodes"
     ALL_BUT_ONE = "all nodes, or all but one if a quorum can spare it"
+    ALL_NODES = "all nodes"
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -41,7 +42,7 @@ class Request:
     Attributes:
         what: a description that is the same for similar requests.
         timeout_s: how long the node may work on it.
-        steps: how many requests it consists of, if it is a pipeline.
+        round_trips: how many sequential round trips between nodes it may need without rivals.
         replica_sets: the primaries of its keys. A key that is moving has several sets.
         outsiders: the nodes that own no ring partition yet, and so are not healthy stand-ins.
         spare: how many replicas the quorum of its bucket's `n_val` can do without.
@@ -54,7 +55,7 @@ class Request:
     needs: Needs
     is_transaction: bool
     timeout_s: float
-    steps: int = 1
+    round_trips: int
     began_s: float = 0.0
     ended_s: float = math.inf
     replica_sets: set[frozenset[str]] = field(default_factory=set)
@@ -145,6 +146,9 @@ class GuaranteeTable:
             if request.needs is Needs.ALL_BUT_ONE:
                 candidates = site.world.names
                 size = len(candidates) - min(len(replicas) - size, 1)
+            elif request.needs is Needs.ALL_NODES:
+                candidates = site.world.names
+                size = len(candidates)
             machine_count = min(size, len(set(map(site.machine_of, staying))))
             if not any(
                 self._are_connected({request.node, *quorum}, faults)
@@ -185,8 +189,7 @@ class GuaranteeTable:
 
     def _round_trips(self, request):
         """Transactions on the same key run one after another, and other requests wait for them."""
-        own = TRANSACTION_ROUND_TRIPS if request.is_transaction else REQUEST_ROUND_TRIPS
-        total = own * request.steps
+        total = request.round_trips
         release_s = TRANSACTION_ROUND_TRIPS * self._site.round_trip_s
         for rival in self._rivals(request, request.began_s - release_s):
             has_committed = rival.ended_s <= request.began_s and not rival.failure

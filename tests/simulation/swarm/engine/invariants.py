@@ -3,6 +3,7 @@
 converged  Without help from clients, all primaries come to store the same state of each key, no
            other node stores it, and no hint remains.
 unlocked   A read of a key that is still locked succeeds, and removes the lock from all replicas.
+           If the round trips for that exceed the read's timeout, the next read succeeds.
 hints      Each node can account for every hint that it has stored.
 chunks     Each large collection has all of its chunks, and no chunk is left over.
 stalls     No node has read an uncached page on its event loop.
@@ -21,8 +22,10 @@ from dynamo.storage.records import PARTITION_BYTES, unseal
 from dynamo.storage.tables import Table
 from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.copies import hint_accounting_errors
+from tests.simulation.swarm.engine.guarantees import REQUEST_ROUND_TRIPS, TRANSACTION_ROUND_TRIPS
 from tests.simulation.swarm.engine.ports import ask_http, ask_redis
 from tests.simulation.swarm.engine.site import path_of
+from tests.simulation.swarm.engine.workload import REDIS_TIMEOUT_S
 
 CONVERGENCE_S_MAX = 300
 
@@ -55,13 +58,15 @@ async def check_locks(site):
             response = await ask_redis(node, int(key.bucket), [("TYPE", key.key)])
         else:
             response = await ask_http(node, "GET", f"{path_of(key)}/keys/{key.key.decode()}")
-        if response.failure:
-            site.report("unlocked", key, response.failure)
+        return response.failure
 
-    violation_count = len(site.violations)
-    for key in locked_keys():
-        await read(decode_key(key))
-        if len(site.violations) > violation_count:
+    resolving_s = (REQUEST_ROUND_TRIPS + TRANSACTION_ROUND_TRIPS) * site.round_trip_s
+    for key in map(decode_key, locked_keys()):
+        failure = await read(key)
+        if failure and key.bucket_type == b"redis" and resolving_s > REDIS_TIMEOUT_S:
+            failure = await read(key)
+        if failure:
+            site.report("unlocked", key, failure)
             return
     with suppress(TimeoutError):
         await until(lambda: not locked_keys(), within_s=60, every_s=1)

@@ -6,7 +6,12 @@ from itertools import count
 
 from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.ids import Bucket, Key
-from tests.simulation.swarm.engine.guarantees import Needs, Request
+from tests.simulation.swarm.engine.guarantees import (
+    REQUEST_ROUND_TRIPS,
+    TRANSACTION_ROUND_TRIPS,
+    Needs,
+    Request,
+)
 from tests.simulation.swarm.engine.part import Part
 from tests.simulation.swarm.engine.ports import WAIT_S, ask_http, ask_redis
 from tests.simulation.swarm.engine.site import path_of
@@ -125,13 +130,17 @@ class Workload(Part):
         )
         return response
 
-    async def redis(self, *commands, keys, node=None, needs=None, wait_s=WAIT_S):
-        """Send a pipeline to the workload's database. The arguments are like those of `http`."""
+    async def redis(self, *commands, keys, node=None, needs=None, wait_s=WAIT_S, round_trips=None):
+        """Send a pipeline to the workload's database. Most arguments are like those of `http`.
+
+        The client gives up after `wait_s`. `round_trips` replaces the usual bound of `Request`.
+        """
         node = node or self.any_node()
         what = commands[0][0]
         is_transaction = what == "MULTI" or (len(commands) == 1 and len(keys) > 1)
         request = self._request(what, node, keys, needs, is_transaction, REDIS_TIMEOUT_S)
-        request.steps = 1 if is_transaction else len(commands)
+        steps = 1 if is_transaction else len(commands)
+        request.round_trips = round_trips or steps * request.round_trips
         database = int(self.bucket.bucket)
         replies = await self._send(request, ask_redis(node, database, commands, wait_s=wait_s))
         self.site.note(f"{commands!s:.300} at {node} from {request.began_s:.4f}: {replies!s:.300}")
@@ -157,6 +166,7 @@ class Workload(Part):
             needs=needs,
             is_transaction=is_transaction,
             timeout_s=timeout_s,
+            round_trips=TRANSACTION_ROUND_TRIPS if is_transaction else REQUEST_ROUND_TRIPS,
         )
 
     async def _send(self, request, exchange):

@@ -10,6 +10,11 @@ from tests.simulation.swarm.engine.workload import Workload
 
 CLIENT_TIMEOUT_S = 5.0
 
+LARGE_ROUND_TRIPS = 20
+"""Three for a slot, one to validate, and four for each of: the first 128 locks, the other locks,
+the commit and the apply. Unlike other clients, this one does not wait for a transaction's overtime.
+"""
+
 
 class Cancellations(Workload):
     """Each MULTI creates a job and increments a busy counter."""
@@ -54,7 +59,9 @@ class LargeTransactions(Workload):
             return
         self._keys = [f"k{number}" for number in range(self.rng.choice(self.key_counts))]
         commands = [("MULTI",), *(("INCR", key) for key in self._keys), ("EXEC",)]
-        replies = await self.redis(*commands, keys=self._keys, wait_s=CLIENT_TIMEOUT_S)
+        replies = await self.redis(
+            *commands, keys=self._keys, wait_s=CLIENT_TIMEOUT_S, round_trips=LARGE_ROUND_TRIPS
+        )
         self._outcome = replies.outcome
         self._is_abandoned = has_calm_round and "no reply" in replies.failure
 
