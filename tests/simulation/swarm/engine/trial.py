@@ -51,6 +51,18 @@ def run_plan(seed, plan, *, keep_all=False):
         return in_world(seed, options, trial.run, excused=excused)
 
 
+def assert_detected(bug, rule, plan, seeds=range(20)):
+    """Assert that a planted bug breaks a rule in one of these seeds, which passes without it."""
+    for seed in seeds:
+        with bug():
+            broken = run_plan(seed, plan).broken_rules
+        if rule in broken:
+            result = run_plan(seed, plan)
+            assert not result.violations, f"seed {seed}: {result}"
+            return
+    raise AssertionError(f"no seed of {seeds} breaks the rule {rule!r}; the last broke {broken}")
+
+
 class _AllClusters:
     """The main cluster as `application` sees it, with the machines of all other clusters added."""
 

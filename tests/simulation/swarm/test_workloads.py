@@ -1,0 +1,24 @@
+"""The checks of the workloads in `workloads/` detect planted bugs."""
+
+import pytest
+
+from tests.planted import request_bugs
+from tests.simulation.swarm.engine.plan import plan_of
+from tests.simulation.swarm.engine.trial import assert_detected
+from tests.simulation.swarm.parts.faults import Partition
+from tests.simulation.swarm.workloads.session_tokens import SessionTokens
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+FOUND_BY = {
+    request_bugs.tokens_are_ignored: (
+        "stale",
+        plan_of(SessionTokens, Partition.using(duration_s=8.0)),
+    ),
+}
+"""For each bug, the rule that it breaks, and a plan in which it does."""
+
+
+@pytest.mark.parametrize("bug", FOUND_BY, ids=lambda bug: bug.__name__)
+def test_planted_bug_is_detected(bug):
+    assert_detected(bug, *FOUND_BY[bug])
