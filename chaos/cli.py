@@ -36,6 +36,7 @@ from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.faults.links import CutKind, Link
 from chaos.report.checked import show_history_verdict
 from dynamo.process.installation import install_command_for_extra
+from dynamo.terminal.repeated_options import RootGroup
 
 EXIT_STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
 """The exit status for each result. Status 2 means a usage error or an error in the lab itself."""
@@ -50,7 +51,7 @@ class _CannotWork(click.ClickException):
     exit_code = 2
 
 
-class _Group(click.Group):
+class _Group(RootGroup):
     """Turns every error into exit status 2, because Python's own status 1 would mean FAIL."""
 
     def invoke(self, context: click.Context) -> object:

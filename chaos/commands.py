@@ -27,6 +27,7 @@ from chaos.testing.search.search import SearchCoverage
 from chaos.testing.search_command import CommandTest, search_commands
 from dynamo.errors import DynamoError
 from dynamo.local.cluster_directory import NODES_DEFAULT
+from dynamo.terminal.repeated_options import RootGroup
 
 SEED_MAX: Final = 10**6
 
@@ -40,7 +41,7 @@ _PROGRESS_INTERVAL_S: Final = 5.0
 """How often a search prints its progress when stderr is not a terminal."""
 
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=RootGroup, context_settings={"help_option_names": ["-h", "--help"]})
 def standalone_commands() -> None:
     """Holds the commands, so that they can run without `cli.py`."""
 

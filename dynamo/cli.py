@@ -22,6 +22,7 @@ from click.shell_completion import CompletionItem
 from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
 from dynamo.system import IS_WINDOWS, explain_unix_requirement
+from dynamo.terminal.repeated_options import RootGroup
 from dynamo.terminal.streams import InputError, discard_output, prepare_standard_streams
 from dynamo.terminal.suggestions import ClusterStartCommand, SuggestingGroup
 from dynamo.terminal.text import escape_terminal_output
@@ -166,7 +167,7 @@ _ADVICE: dict[tuple[str, ...], str] = {
 }
 
 
-class LazyCommandGroup(SuggestingGroup):
+class LazyCommandGroup(RootGroup, SuggestingGroup):
     """The top-level command group, which imports each subcommand only when it is needed.
 
     A `DynamoError` becomes a message on standard error and exit status 1.

@@ -78,7 +78,8 @@ def test_valid_csv_is_stored_verbatim(table, name, separator, quoting):
     table = [[f"x{first}", "k", last] for first, last in table]
     csv.writer(text, delimiter=separator, quoting=quoting).writerows([[name, "id", "z"], *table])
     stored = [
-        json.loads(value) for _, value in pairs(text.getvalue(), layout=KeyValueFields("id", None))
+        json.loads(value)
+        for _, value in pairs(text.getvalue(), layout=KeyValueFields(("id",), None))
     ]
     assert stored == [dict(zip((name, "id", "z"), row, strict=True)) for row in table]
 
@@ -103,11 +104,39 @@ def test_padding_is_dropped_only_outside_of_quotes():
 )
 def test_third_party_formats_are_parsed(text, key, value):
     for data in (text, gzip.compress(text.encode())):
-        assert pairs(data, layout=KeyValueFields(key, value)) == [("7", "Ann")]
+        assert pairs(data, layout=KeyValueFields((key,), value)) == [("7", "Ann")]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"pk":{"S":"ann"},"sk":{"S":"10:30"},"v":"x"}',
+        '{"sk":"10:30","v":"x","pk":"ann"}',
+        "SK;v;PK\n10:30 ;x; ann\n",
+    ],
+)
+def test_key_fields_are_joined_in_the_order_of_the_options(text):
+    assert pairs(text, layout=KeyValueFields(("pk", "sk"), "v")) == [("ann:10:30", "x")]
+    assert pairs(text, layout=KeyValueFields(("sk", "pk"), "v", "/")) == [("10:30/ann", "x")]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "separator", "message"),
+    [
+        ("a:b", "c", ":", "'pk'.*--key-separator"),
+        ("a:", "c", "::", "'pk'.*--key-separator"),
+        ("", "c", ":", "'pk' is empty"),
+        ("a", "", ":", "'sk' is empty"),
+    ],
+)
+def test_ambiguous_or_incomplete_key_is_rejected(first, second, separator, message):
+    for text in json.dumps({"pk": first, "sk": second}), f"pk,sk\n{first},{second}\n":
+        with pytest.raises(BadLine, match=message):
+            entries(text, KeyValueFields(("pk", "sk"), None, separator))
 
 
 def test_unnamed_columns_are_kept_except_for_row_index():
-    assert pairs(",id\n0,7\n", layout=KeyValueFields("id", None)) == [
+    assert pairs(",id\n0,7\n", layout=KeyValueFields(("id",), None)) == [
         ("7", '{"column_1":"0","id":"7"}')
     ]
     assert pairs(",key,value\n0,a,b\n") == pairs("a\tb\n", columns=["key", "value"]) == [("a", "b")]
@@ -117,10 +146,10 @@ def test_unnamed_columns_are_kept_except_for_row_index():
     ("text", "layout", "message"),
     [
         ('{"Item":{"pk":{"S":"7"}}}', None, "--key Item.pk"),
-        ('{"Item":{"pk":{"S":"7"}}}', KeyValueFields("pk", None), "--key Item.pk"),
+        ('{"Item":{"pk":{"S":"7"}}}', KeyValueFields(("pk",), None), "--key Item.pk"),
         ('{"_id":{"$oid":"7"},"a":1}', None, "--key _id"),
-        ("7,Ann\n", KeyValueFields("id", None), "--columns"),
-        ("id,weight\n,kg\n", KeyValueFields("id", None), "column 'id'"),
+        ("7,Ann\n", KeyValueFields(("id",), None), "--columns"),
+        ("id,weight\n,kg\n", KeyValueFields(("id",), None), "column 'id'"),
     ],
 )
 def test_parse_error_suggests_remedy(text, layout, message):
@@ -177,7 +206,7 @@ def test_parser_memory_is_proportional_to_line_size(start, piece, end, key, monk
     tracemalloc.start()
     try:
         with suppress(BadLine):
-            entries(data, key and KeyValueFields(key, None))
+            entries(data, key and KeyValueFields((key,), None))
         assert tracemalloc.get_traced_memory()[1] < 8 * len(data) + 50_000
     finally:
         tracemalloc.stop()
@@ -251,12 +280,12 @@ def test_non_text_codec_is_rejected(encoding):
 
 
 def test_custom_records_are_stored_as_json_with_exact_numbers():
-    assert pairs("ID;zip\n7;007\n", layout=KeyValueFields("id", None)) == [
+    assert pairs("ID;zip\n7;007\n", layout=KeyValueFields(("id",), None)) == [
         ("7", '{"ID":"7","zip":"007"}')
     ]
-    assert pairs("id;zip\n7;007\n", layout=KeyValueFields("id", "zip")) == [("7", "007")]
+    assert pairs("id;zip\n7;007\n", layout=KeyValueFields(("id",), "zip")) == [("7", "007")]
     line = '{"id": 7, "n": 0.10000000000000000001}'
-    assert pairs(line, layout=KeyValueFields("id", None)) == [("7", line.replace(" ", ""))]
+    assert pairs(line, layout=KeyValueFields(("id",), None)) == [("7", line.replace(" ", ""))]
     [entry] = entries('{"key": 7, "value": null}')
     assert entry.siblings[0].value == Value(body=b"null", content_type="application/json")
 
@@ -302,7 +331,7 @@ def test_ambiguous_input_is_rejected_with_line_number(text, line):
 @given(
     start=st.sampled_from(["", "key,value,more\n", '{"key":"a","value":', "\ufeff"]),
     rest=st.text('{}[]":,;\n\r\0\\ud8 1akeyvlu') | st.text(),
-    layout=st.sampled_from([None, KeyValueFields("key", None)]),
+    layout=st.sampled_from([None, KeyValueFields(("key",), None)]),
 )
 def test_arbitrary_text_is_parsed_or_rejected(start, rest, layout):
     try:

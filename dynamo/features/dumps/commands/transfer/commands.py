@@ -51,6 +51,7 @@ from dynamo.features.dumps.commands.transfer.large_keys import LargeKeyTransfer,
 from dynamo.features.dumps.commands.transfer.lines import BadLine
 from dynamo.features.dumps.commands.transfer.pacing import ImportPacer
 from dynamo.features.dumps.commands.transfer.records import (
+    KEY_SEPARATOR,
     ImportEntry,
     KeyValueFields,
     Record,
@@ -105,8 +106,9 @@ class _KeysRepeated(click.ClickException):
         super().__init__(
             f"{pluralize(count, 'record was', 'records were')} not stored because the file repeats"
             f" a key.{conflicts if conflict_count else ''} If the records are distinct, choose a"
-            " unique field with --key. Otherwise, remove the records that you do not want, and run"
-            " the following command. It stores the last record of each key, and overwrites the"
+            " unique field with --key, or repeat --key to join several fields. Otherwise, remove"
+            " the records that you do not want, and run the following command. It stores the last"
+            " record of each key, and overwrites the"
             f" cluster's values:\n  {current_command_with_option('--replace')}"
         )
 
@@ -132,6 +134,7 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
     epilog=help_examples(
         "dynamo import fruit fruit.jsonl",
         "dynamo import users users.csv --key email --replace",
+        "dynamo import orders export.json --key Item.PK --key Item.SK",
         "zcat fruit.jsonl.gz | dynamo import fruit -",
         "dynamo import --from redis://old:6379",
     ),
@@ -140,9 +143,17 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 @options.bucket_type
 @click.option(
     "--key",
+    "keys",
+    multiple=True,
     metavar="FIELD",
     help="Use this field, or a nested field such as a.b, as the key, and store the whole record as"
-    " JSON.",
+    " JSON. Repeat it to join several fields into one key.",
+)
+@click.option(
+    "--key-separator",
+    metavar="TEXT",
+    help="Text between the fields of a key. Only the last field may contain it."
+    f"  [default: {KEY_SEPARATOR}]",
 )
 @click.option(
     "--value",
@@ -214,7 +225,8 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 def import_(
     urls: list[str],
     bucket_type: str,
-    key: str | None,
+    keys: tuple[str, ...],
+    key_separator: str | None,
     value: str | None,
     replace: bool,
     columns: str | None,
@@ -258,8 +270,12 @@ def import_(
         retry_s=retry_s,
         pacer=ImportPacer(rate),
     )
+    if key_separator is not None and not (key_separator and len(keys) > 1):
+        raise click.UsageError(
+            "--key-separator requires several --key options, and cannot be empty"
+        )
     if source is not None:
-        of_files = (path, key, value, columns, objects or None, form, encoding, ttl_s)
+        of_files = (path, keys or None, value, columns, objects or None, form, encoding, ttl_s)
         if any(option is not None for option in of_files) or bucket_type not in (
             "default",
             "redis",
@@ -294,13 +310,13 @@ def import_(
         raise click.UsageError(
             "--dry-run, --skip-unsupported, --allow-incomplete and --merge require --from"
         )
-    if value is not None and key is None:
+    if value is not None and not keys:
         raise click.UsageError("--value requires --key")
     if columns is not None and (form == "jsonl" or not columns.strip(", ")):
         raise click.UsageError(
             "--columns requires a CSV file and a list of column names, such as id,name"
         )
-    layout = None if key is None else KeyValueFields(key, value)
+    layout = KeyValueFields(keys, value, key_separator or KEY_SEPARATOR) if keys else None
     read = partial(
         read_entries,
         form="csv" if columns else form or _FORMATS.get(path.suffix.lower()),

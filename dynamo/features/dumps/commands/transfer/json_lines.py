@@ -130,7 +130,8 @@ def _record(text: str) -> Record:
 
 
 def _record_by_layout(text: str, layout: KeyValueFields) -> Record:
-    record = Record(_key(_field_at(text, layout.key, "--key")))
+    parts = [_key(_field_at(text, path, "--key")) for path in layout.keys]
+    record = Record(layout.join_key(parts))
     _set_value(
         record, Raw(text) if layout.value is None else _field_at(text, layout.value, "--value")
     )

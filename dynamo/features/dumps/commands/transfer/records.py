@@ -32,6 +32,7 @@ from dynamo.features.dumps.commands.transfer.lines import BadLine
 from dynamo.features.dumps.commands.transfer.redis_values import as_redis_value, is_redis_value
 
 JSON_TYPE: Final = "application/json"
+KEY_SEPARATOR: Final = ":"
 SIBLINGS_MAX: Final = 10_000
 ENTRY_BYTES_MAX: Final = 512 * 2**20
 """The size limit of all siblings of a key, which are held in memory together."""
@@ -76,11 +77,35 @@ class KeyValueFields(NamedTuple):
     """The fields named by `--key` and `--value`, for a file that is not in the export format.
 
     Attributes:
+        keys: the fields that form the key, in order.
         value: None if the whole record is the value.
+        separator: the text between the parts of a key.
     """
 
-    key: str
+    keys: tuple[str, ...]
     value: str | None
+    separator: str = KEY_SEPARATOR
+
+    def join_key(self, parts: list[str]) -> str:
+        """The key of a record whose key fields hold `parts`.
+
+        Only the last part may contain the separator, so different parts never give the same key.
+
+        Raises:
+            ValueError: a part is empty, or the key cannot be split into the same parts again.
+        """
+        key = self.separator.join(parts)
+        split_parts = key.split(self.separator, len(parts) - 1)
+        for field, part, split_part in zip(self.keys, parts, split_parts, strict=True):
+            if not part:
+                raise ValueError(f"missing key: field {field!r:.80} is empty")
+            if part != split_part:
+                raise ValueError(
+                    f"the key {key!r:.80} would be ambiguous, because field {field!r:.80} contains"
+                    f" the separator {self.separator!r}; pass --key-separator with a character"
+                    " that does not occur in that field"
+                )
+        return key
 
 
 class ImportedValue(msgspec.Struct, frozen=True):

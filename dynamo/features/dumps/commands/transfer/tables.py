@@ -96,16 +96,16 @@ def read_table(
     Raises:
         BadLine: there is no header, or a row does not fit it.
     """
-    wanted = [name for name in layout or ("key", "value") if name is not None]
+    fields = layout or KeyValueFields(("key",), "value")
+    wanted = [name for name in (*fields.keys, fields.value) if name is not None]
     if columns:
         header, lines = header_from_column_names(lines, columns)
     else:
         header, lines = find_header(lines, wanted, note, "" if layout else f". {OTHER_LAYOUT}")
     names = _column_names(header, layout, wanted)
-    key, value = (
-        names[list(map(normalize_column_name, names)).index(normalize_column_name(column))]
-        for column in (wanted[0], wanted[-1])
-    )
+    spellings = {normalize_column_name(name): name for name in names}
+    used = [spellings[normalize_column_name(column)] for column in wanted]
+    keys = used[: len(fields.keys)]
     unnamed = {name for name, written in zip(names, header.names, strict=False) if not written}
     if header.dialect.is_padded:
         note(
@@ -115,18 +115,21 @@ def read_table(
     for number, _, cells, _ in _without_totals(_data_rows(lines, header, len(names), note)):
         try:
             row = _by_column(cells, names, header.dialect.separator)
-            row[key] = row[key].strip()  # invisible blanks would make the key hard to find
-            if not row[key] and not row.get("more" if layout is None else key):
-                raise ValueError(f"missing key: the cell in column {key!r:.80} is empty")
-            for name in unnamed - {key, value}:
+            for name in keys:
+                row[name] = row[name].strip()  # invisible blanks would make the key hard to find
+                if not row[name] and not row.get("more" if layout is None else name):
+                    raise ValueError(f"missing key: the cell in column {name!r:.80} is empty")
+            for name in unnamed.difference(used):
                 if not row[name].strip() or (layout is None and name == names[0]):
                     del row[name]  # an empty column, or the row numbers of pandas and R
             if layout is None:
                 yield number, _record(row, header.dialect.separator)
-            elif layout.value is None:
-                yield number, Record(row[key], None, to_json(row).decode(), None, JSON_TYPE)
+                continue
+            key = layout.join_key([row[name] for name in keys])
+            if layout.value is None:
+                yield number, Record(key, None, to_json(row).decode(), None, JSON_TYPE)
             else:
-                yield number, Record(row[key], None, row[value])
+                yield number, Record(key, None, row[used[-1]])
         except ValueError as error:
             raise BadLine(number, error) from None
 
