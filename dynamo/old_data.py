@@ -80,7 +80,7 @@ from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.membership import GossipExchange
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.wire import Wire
-from dynamo.settings.advice import refusal_to_convert
+from dynamo.settings.advice import is_conversion_allowed, refusal_to_convert
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.directory import FORMAT_VERSION, DataDirectory
@@ -150,7 +150,7 @@ async def convert_old_data(
             " update`"
         )
     # The startup checks see only the format, which an interrupted upgrade may have raised.
-    if not (config.allow_conversion or check.has_met_upgraded_member):
+    if not (is_conversion_allowed(config, old.level) or check.has_met_upgraded_member):
         raise StartupError(refusal_to_convert(cluster, config, old.level))
     log.info(
         "converting the data of an older release",

@@ -188,7 +188,7 @@ def _check_data_directory(
         if version is not None and version < FORMAT_VERSION:
             # The format is ahead of the level only if an operator has already accepted its changes.
             level = level_of_format(version)
-            if not config.allow_conversion:
+            if not advice.is_conversion_allowed(config, level):
                 refusal = advice.refusal_to_convert(cluster, config, level)
                 found.problems.append(StartupError(refusal))
             if is_running:

@@ -8,7 +8,7 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import DEFAULTS, coerce_properties
 from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.errors import BadRequest
-from dynamo.settings.schema import ClusterConfig, NodeConfig, is_loopback
+from dynamo.settings.schema import LEVEL_APPROVED_BY_TRUE, ClusterConfig, NodeConfig, is_loopback
 
 _QUORUMS: Final = ("r", "w", "rw", "pr", "pw", "dw", "node_confirms")
 
@@ -63,12 +63,20 @@ def refusals_of_open_ports(node: NodeConfig) -> Iterator[str]:
         )
 
 
-def describe_how_to_allow(setting: str) -> str:
+def describe_how_to_allow(setting: str, value: object = "true") -> str:
     """How to enable a setting that accepts a risk. Releases that lack it ignore the variable."""
     return (
-        f"set the environment variable DYNAMO_{setting.upper()}=true, or {setting} = true under"
-        " [node]"
+        f"set the environment variable DYNAMO_{setting.upper()}={value}, or {setting} = {value}"
+        " under [node]"
     )
+
+
+def is_conversion_allowed(config: NodeConfig, level: int) -> bool:
+    """Whether the operator has approved the conversion of data at `level` to `LEVEL_MIN`."""
+    if config.allow_conversion is True:
+        # In the settings file of data at level 13, it may be left over from the conversion to 13.
+        return level < 13 and LEVEL_MIN == LEVEL_APPROVED_BY_TRUE
+    return config.allow_conversion == LEVEL_MIN
 
 
 def refusal_to_convert(cluster: ClusterConfig, config: NodeConfig, level: int) -> str:
@@ -83,7 +91,8 @@ def refusal_to_convert(cluster: ClusterConfig, config: NodeConfig, level: int) -
     return (
         f"{config.data_dir} holds data below feature level {LEVEL_MIN}, and was left unchanged."
         f" Converting it cannot be undone, and has these effects:\n{listed}"
-        f"  To accept them, take a backup, and {describe_how_to_allow('allow_conversion')}"
+        "  Follow the steps in docs/operate/upgrades.md#open-older-data, which begin with a backup."
+        f" To accept the effects, {describe_how_to_allow('allow_conversion', LEVEL_MIN)}"
     )
 
 

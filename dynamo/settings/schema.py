@@ -31,6 +31,12 @@ FORMAT: Final = 2
 
 PARTITIONS_MIN: Final = 8
 
+LEVEL_APPROVED_BY_TRUE: Final = 14
+"""What `true` means for `allow_conversion`: the level at which the procedure of 0.15.0 ends.
+
+It must not rise with `LEVEL_MIN`.
+"""
+
 BUCKET_SETTINGS: Final = "bucket_types"
 """The name of the digest of bucket types and defaults in a fingerprint."""
 
@@ -141,6 +147,7 @@ _Milliseconds = Annotated[
     float, msgspec.Meta(ge=1, le=60_000, description="a number of milliseconds from 1 to 60000")
 ]
 _Switch = Annotated[bool, msgspec.Meta(description="true or false")]
+_Consent = Annotated[bool | int, msgspec.Meta(description="a feature level, or false")]
 _Phi = Annotated[float, msgspec.Meta(ge=0.1, le=100, description="a number from 0.1 to 100")]
 _Partitions = Annotated[
     int,
@@ -344,9 +351,10 @@ class NodeConfig:
             process crash but not a machine crash or power failure.
         allow_network_file_system: Lets the node start with its data on a network file system such
             as NFS, which can corrupt the store.
-        allow_conversion: Lets the node convert data below feature level 14, which changes some
-            behaviour and cannot be undone. Without it, a node with such data lists the changes and
-            does not start.
+        allow_conversion: Set it to 14 to let the node convert older data to feature level 14,
+            which changes some behaviour and cannot be undone. Otherwise, a node with such data
+            lists the changes and does not start. The number never approves a conversion to another
+            level.
         map_bytes_max: Maximum size of the store, in bytes. By default, only the size of the disk
             limits it.
         queued_bytes_max: Maximum total size of the writes queued for the disk, in bytes. Further
@@ -447,7 +455,7 @@ class NodeConfig:
     http_key: _OptionalPath = ""
     durability: _Durability = "fsync"
     allow_network_file_system: _Switch = False
-    allow_conversion: _Switch = False
+    allow_conversion: _Consent = False
     map_bytes_max: _Bytes = MAP_BYTES_UNLIMITED
     queued_bytes_max: _Bytes = 64 * 2**20
     heartbeat_interval_s: _Seconds = 0.5

@@ -10,11 +10,12 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import fields
 from pathlib import Path
+from types import UnionType
 from typing import Final, NamedTuple, get_origin, get_type_hints
 
 from dynamo.core.support.typos import probably_meant_name
 from dynamo.errors import ConfigError
-from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.settings.schema import LEVEL_APPROVED_BY_TRUE, ClusterConfig, NodeConfig
 from dynamo.shell import shell_command
 
 _PREFIX: Final = "DYNAMO_"
@@ -104,11 +105,13 @@ def parse_variable(variable: str, text: str) -> object:
     if text.encode(errors="replace").decode() != text:
         raise ConfigError(f"environment variable {variable} is not valid UTF-8")
     setting = VARIABLES[variable]
+    if setting.name == "allow_conversion" and text == "true":
+        return LEVEL_APPROVED_BY_TRUE
     hint = get_type_hints(ClusterConfig if setting.table == "cluster" else NodeConfig)[setting.name]
     kind = get_origin(hint) or hint
     if kind is tuple and not text.startswith("["):
         return text.replace(",", " ").split()
-    if kind not in (bool, int, float, tuple, dict, Mapping):
+    if kind not in (bool, int, float, tuple, dict, Mapping, UnionType):
         return text
     try:
         [value] = tomllib.loads(f"value = {text}").values()

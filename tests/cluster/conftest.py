@@ -27,4 +27,4 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> tuple[str | Path, ...]:
 @pytest.fixture
 def allow_conversion(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the nodes that the test starts convert the data of older releases."""
-    monkeypatch.setenv("DYNAMO_ALLOW_CONVERSION", "true")
+    monkeypatch.setenv("DYNAMO_ALLOW_CONVERSION", "14")

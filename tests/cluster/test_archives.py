@@ -61,7 +61,7 @@ async def check_dormant_properties_have_no_effect(connection):
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_data_directory_opens_intact(version, tmp_path):
     archive = Archive(version, tmp_path)
-    node = SingleNode(tmp_path, free_base_port(3), allow_conversion=True)
+    node = SingleNode(tmp_path, free_base_port(3), allow_conversion=14)
     async with node.running(archive.program) as connection:
         await archive.check_reads(connection)
         await check_dormant_properties_have_no_effect(connection)
@@ -80,7 +80,7 @@ async def check_start_is_refused(node, data):
     for options in (), ("--check",):
         async with dynamo("serve", "--config", node.settings, *options) as serve:
             assert await serve.ends() == 1
-            assert "DYNAMO_ALLOW_CONVERSION=true" in await serve.errors()
+            assert "DYNAMO_ALLOW_CONVERSION=14" in await serve.errors()
     assert snapshot() == before
 
 
@@ -115,7 +115,7 @@ async def test_data_of_the_previous_release_needs_no_consent(tmp_path):
 
 async def test_old_conflict_policy_can_be_kept_in_the_settings(tmp_path):
     archive = Archive("0.13.0", tmp_path)
-    node = SingleNode(tmp_path, free_base_port(3), allow_conversion=True)
+    node = SingleNode(tmp_path, free_base_port(3), allow_conversion=14)
     settings = node.settings.read_text()
     kept = settings.replace("bucket_defaults = {", "bucket_defaults = { allow_mult = false,")
     for text, policy in (kept, "latest"), (settings, "causal"):
@@ -151,7 +151,7 @@ async def test_previous_release_below_its_level_is_refused_but_opens(old, remedy
             assert (await upgrade(node))[0] == 0
     if remedy == "stop and convert":
         await check_start_is_refused(node, tmp_path / "n1")
-        node = SingleNode(tmp_path, base_port, allow_conversion=True)
+        node = SingleNode(tmp_path, base_port, allow_conversion=14)
     async with node.running(archive.program) as connection:
         await archive.check_reads(connection)
         assert await feature_level(node) == LEVEL_MIN

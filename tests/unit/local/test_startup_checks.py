@@ -146,8 +146,10 @@ def test_old_data_needs_consent_to_the_changes_that_the_settings_allow(home, clu
     [problem] = problems(path)
     changes = ("siblings", "count machines", "--claims")
     assert {change for change in changes if change in problem} == named
-    assert "DYNAMO_ALLOW_CONVERSION=true" in problem
-    assert problems(path, {"DYNAMO_ALLOW_CONVERSION": "true"}) == []
+    assert "DYNAMO_ALLOW_CONVERSION=14" in problem
+    for consent in "14", "true":
+        assert problems(path, {"DYNAMO_ALLOW_CONVERSION": consent}) == []
+    assert problems(path, {"DYNAMO_ALLOW_CONVERSION": "15"}) == [problem]
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from dynamo.storage.tables import Table
 ME = NodeId("n1")
 BORN_MS = 7
 CLUSTER = ClusterConfig(name="books", partitions=8)
-CONFIG = NodeConfig(node_id=ME, data_dir=Path("unused"), map_bytes_max=2**26, allow_conversion=True)
+CONFIG = NodeConfig(node_id=ME, data_dir=Path("unused"), map_bytes_max=2**26, allow_conversion=14)
 
 
 def opened(path):

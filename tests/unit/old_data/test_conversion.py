@@ -1,7 +1,7 @@
 """Old data is taken to the lowest feature level, unless a member or a setting forbids it."""
 
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 
 import lmdb
@@ -122,6 +122,25 @@ async def test_data_is_left_unchanged_without_consent(tmp_path, level, version):
         assert change in str(refusal.value)
     for change in "allow_mult", "quorum_unit", "--claims":
         assert (change in str(refusal.value)) == (level < 13)
+
+
+@pytest.mark.parametrize(
+    ("consent", "level", "is_converted"),
+    [
+        (LEVEL_MIN, 12, True),
+        (LEVEL_MIN, 13, True),
+        (LEVEL_MIN - 1, 12, False),
+        (LEVEL_MIN + 1, 13, False),
+        (True, 12, True),
+        (True, 13, False),  # left over from the conversion to level 13
+    ],
+)
+async def test_consent_applies_to_one_conversion(tmp_path, consent, level, is_converted):
+    await make_old(tmp_path, level=level, version=level + 5)
+    refused = pytest.raises(StartupError, match=r"upgrades\.md#open-older-data")
+    with nullcontext() if is_converted else refused:
+        await start(tmp_path, config=replace(CONFIG, allow_conversion=consent))
+    assert (format_of(tmp_path) == FORMAT_VERSION) == is_converted
 
 
 async def test_node_that_missed_the_end_of_an_upgrade_needs_no_consent(tmp_path):
