@@ -160,7 +160,7 @@ class Node(NodeAssembly):
         Raises:
             OSError: the address for peers cannot be used.
             StartupError: this node was removed, its data directory is refused, it already runs
-                at another address, or its settings contradict stored bucket properties or shares.
+                at another address, or its settings contradict stored keys, properties or shares.
             StorageError: the disk cannot be read.
         """
         if self.gate.why_node_refused and not self.gate.stopped_by_rival:
@@ -178,6 +178,7 @@ class Node(NodeAssembly):
         self.reports.journal.changes.clear()  # facts loaded from disk are not new
         self.stores.trees.restore_from_snapshots()
         check_settings(self.view)
+        await self._stranded_keys.run()
         self._actor_keeper.load_ticket()
         self.view.on_change.append(self._on_fact)
         # A new node stores this fact before any other, because data without it counts as old.

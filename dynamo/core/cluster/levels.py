@@ -32,6 +32,9 @@ LOCKED_WRITES_LEVEL: Final = 15
 """From this level, each lock of a transaction holds its own writes, and commit records have a
 namespace of their own."""
 
+TYPE_RECORD_LEVEL: Final = 15
+"""From this level, each node stores the definitions of the bucket types in its settings."""
+
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
 

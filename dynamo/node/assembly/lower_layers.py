@@ -28,6 +28,7 @@ from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.membership.removal import NodeRemover
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.membership.seed_check import SeedCheck
+from dynamo.node.membership.stranded_keys import StrandedKeyCheck
 from dynamo.node.membership.upgrade import LevelUpgrader, own_release_info
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.part import HandlerTable
@@ -251,6 +252,7 @@ class LowerLayers:
             ctx, view, self.facts, links.peers, links.gossip, publisher
         )
         self._type_fence = TypeFence(view, self.stores, self.cluster_ms)
+        self._stranded_keys = StrandedKeyCheck(view, self.stores, self.facts, self.cluster_ms)
         self.type_remover = TypeRemover(
             ctx, view, self.stores, self.facts, send, publisher, self.bucket_types
         )

@@ -31,6 +31,8 @@ class FactStore(Part):
 
     Attributes:
         on_stored: called with each fact when it is on disk.
+        rows_stored_with: further rows for the commit of a fact.
+        has_damaged_facts: `load` has skipped a fact.
     """
 
     def __init__(self, engine: Engine, registry: FactRegistry) -> None:
@@ -41,6 +43,8 @@ class FactStore(Part):
         self._unsaved_names: dict[bytes, None] = {}
         self._failed = asyncio.Event()
         self.on_stored: list[Callable[[Fact], None]] = []
+        self.rows_stored_with: Callable[[Fact], list[PutRow]] = lambda _: []
+        self.has_damaged_facts = False
 
     def jobs(self) -> Mapping[str, Job]:
         return {"facts on disk": self.retry_unsaved_facts}
@@ -58,6 +62,7 @@ class FactStore(Part):
             try:
                 facts.append(decode_fact(encoded))
             except CodecError as error:
+                self.has_damaged_facts = True
                 log.error("stored metadata record does not decode", extra={"reason": str(error)})
         return facts
 
@@ -122,4 +127,4 @@ class FactStore(Part):
                     stored(fact)
             on_commit(error)
 
-        self._engine.commit([fact_row(fact)], ended)
+        self._engine.commit([fact_row(fact), *self.rows_stored_with(fact)], ended)
