@@ -24,8 +24,8 @@ def in_own_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def demo(*options):
-    return dynamo("demo", "--nodes", 3, "--base-port", free_base_port(6) + 1, *options)
+def demo(*options, nodes=3):
+    return dynamo("demo", "--nodes", nodes, "--base-port", free_base_port(6) + 1, *options)
 
 
 async def run_command(line, status=0):
@@ -80,7 +80,7 @@ async def test_heal_ends_only_the_fault_that_it_names():
 
 
 async def test_terminal_announces_only_unexpected_exits(tmp_path):
-    async with demo("--nodes", 4) as running:
+    async with demo(nodes=4) as running:
         await running.says("Ctrl-C", within_s=240)
         plan = await run_command("cluster change --leave n4 --node n1")
         commit = re.search(r"--commit \w+", plan)[0]
@@ -109,7 +109,7 @@ async def test_page_starts_with_the_quorums_of_the_config_file(tmp_path):
 
 @pytest.mark.costly("unit/chaos/test_simulated.py", "test_every_fault_kind_has_observable_effect")
 async def test_demo_injects_listed_faults_and_rejects_unsupported_ones():
-    async with demo("--nodes", 5) as running:
+    async with demo(nodes=5) as running:
         await running.says("Ctrl-C", within_s=240)
         listed = await run_command("demo --help")
         for name, kind in KINDS.items():

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -13,6 +14,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
+from dynamo.node.membership.stranded_keys import StrandedKeyCheck
 from dynamo.node.streaming.partition_copier import PartitionCopier
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
@@ -149,7 +151,9 @@ def test_node_is_admitted_only_with_enough_free_space():
 # -- leaving -------------------------------------------------------------------------------------
 
 
-def test_leaving_node_hands_over_keys_of_unconfigured_bucket_type():
+def test_leaving_node_hands_over_keys_of_unconfigured_bucket_type(monkeypatch):
+    monkeypatch.setattr(StrandedKeyCheck, "run", AsyncMock())  # the previous release has no check
+
     async def scenario(world):
         await world.start_all()
         keys = [key_of(f"old/k{number}") for number in range(20)]

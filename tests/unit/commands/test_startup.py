@@ -26,6 +26,7 @@ COMMAND_LIST_MODULES = {
     "dynamo.process.missing_streams",
     "dynamo.system",
     "dynamo.terminal",
+    "dynamo.terminal.repeated_options",
     "dynamo.terminal.streams",
     "dynamo.terminal.suggestions",
     "dynamo.terminal.text",
