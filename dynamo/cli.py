@@ -51,6 +51,7 @@ _DECLARED_IN = {
     "counter": "dynamo.commands.datatypes:counter",
     "delete": "dynamo.commands.key_commands:delete",
     "demo": "chaos.demo.cli:demo",
+    "disk": "dynamo.commands.disk:disk",
     "divergence": "dynamo.commands.divergence:divergence",
     "dump": "dynamo.features.dumps.commands.dump:dump",
     "export": "dynamo.features.dumps.commands.transfer.commands:export",
@@ -79,7 +80,7 @@ _DECLARED_IN = {
 }
 """Lazily loaded commands, as "module:attribute". A module is imported when its command runs."""
 
-_UNIX_COMMANDS = {"backup", "chaos", "compact", "demo", "detach", "prepare", "serve", "up"}
+_UNIX_COMMANDS = {"backup", "chaos", "compact", "demo", "detach", "disk", "prepare", "serve", "up"}
 """Commands that run nodes or handle their files. Their modules cannot be imported on Windows."""
 
 _HELP_SECTIONS = {
@@ -136,6 +137,7 @@ _HELP_SECTIONS = {
         "export": "Export a bucket as JSON Lines or CSV.",
         "backup": "Take a snapshot of a local data directory.",
         "detach": "Make a copied data directory independent of its cluster.",
+        "disk": "Show what uses the space in a data directory.",
         "compact": "Reclaim unused disk space on a stopped node.",
     },
 }

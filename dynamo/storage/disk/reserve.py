@@ -29,7 +29,7 @@ _VERSIONS: Final = 8
 LMDB keeps three of each, and each needs adjacent pages.
 """
 
-_FILE: Final = "reserve"
+RESERVE_FILE: Final = "reserve"
 
 
 def placement_reserve_bytes(partitions: int) -> int:
@@ -58,7 +58,7 @@ def require_map_above_reserve(map_bytes_max: int, partitions: int) -> None:
 def delete_reserve_file(store: Path) -> None:
     """Delete the reserve file to free its space."""
     with suppress(OSError):
-        (store / _FILE).unlink()
+        (store / RESERVE_FILE).unlink()
 
 
 def write_reserve_file(store: Path, partitions: int) -> None:
@@ -69,4 +69,4 @@ def write_reserve_file(store: Path, partitions: int) -> None:
         expected=NO_SPACE_CODES,  # the node reports a full disk itself
     ):
         # Random, because a file system that compresses would reserve nothing for zeros.
-        (store / _FILE).write_bytes(os.urandom(reserved_disk_bytes(partitions)))
+        (store / RESERVE_FILE).write_bytes(os.urandom(reserved_disk_bytes(partitions)))
