@@ -121,6 +121,7 @@ class KeyChunks:
     Attributes:
         garbage: the walk that deletes the chunks to which no record or `ChunkPin` refers any more.
         last_copy: the pin on the chunks last copied to this node, until the key's record is stored.
+        is_removed: the latest batch has deleted the collection, or replaced it with a small value.
     """
 
     def __init__(self, table: ChunkStoreContext, storage_key: bytes) -> None:
@@ -129,6 +130,7 @@ class KeyChunks:
         self.pins: dict[tuple[ChunkId, ...], ChunkPin] = {}
         self.garbage = TrieWalk()
         self.last_copy: ChunkPin | None = None
+        self.is_removed = False
         self._table = table
         self._cache = table.cache
         self._pending: list[ChunkBatch] = []
@@ -424,6 +426,7 @@ class KeyChunks:
         if batch.roots is not None:
             self._unconfirmed = batch.puts
             self.last_copy = None
+            self.is_removed = not batch.roots
             for roots, pin in list(self.pins.items()):
                 if pin.awaits_head and set(roots) <= set(batch.roots):
                     del self.pins[roots]

@@ -38,6 +38,16 @@ async def node(tmp_path):
     return directory.path
 
 
+async def test_compact_erases_deleted_values(node):
+    engine = LmdbEngine(node / "engine", log_limits=NO_LOG)
+    await committed(engine, PutRow(OBJECTS, b"name", b"secret" * 10_000))
+    await committed(engine, DeleteRow(OBJECTS, b"name"))
+    await engine.close()
+    assert b"secret" in (node / "engine/data.mdb").read_bytes()
+    assert compact(node).exit_code == 0
+    assert not [path for path in (node / "engine").iterdir() if b"secret" in path.read_bytes()]
+
+
 async def test_compact_shrinks_file_and_preserves_crash_log(tmp_path, node):
     engine = LmdbEngine(node / "engine", log_limits=LogLimits(2**21, 1000, rest_s=3600))
     await committed(engine, PutRow(OBJECTS, b"logged", b"w"))
@@ -46,7 +56,9 @@ async def test_compact_shrinks_file_and_preserves_crash_log(tmp_path, node):
     data = crashed / "engine" / "data.mdb"
     data.chmod(0o600)
     assert b"logged" not in data.read_bytes()
-    assert compact(crashed).exit_code == 0
+    result = compact(crashed)
+    assert (result.exit_code, "deleted values" in result.output) == (0, True)
+    assert "deleted values" not in compact(node).output
     assert (data.stat().st_size < 100_000, data.stat().st_mode & 0o777) == (True, 0o600)
     engine = LmdbEngine(data.parent)
     assert engine.scan(OBJECTS, b"", None, 5) == [(b"kept", b"v"), (b"logged", b"w")]

@@ -80,10 +80,19 @@ class ChunkUpkeep(Part):
     def metrics(self) -> Sequence[Metric]:
         return [
             Gauge("chunks_damaged", "damaged chunks awaiting repair", lambda: len(self._missing)),
+            Gauge(
+                "chunk_cleanups_waiting",
+                "removed large collections that still have chunks, and scans for such chunks",
+                self._count_cleanups,
+            ),
             CounterMetric(
                 "chunks_repaired", "damaged chunks that were replaced", lambda: self._repaired_count
             ),
         ]
+
+    def _count_cleanups(self) -> int:
+        removed = [chunks for chunks in self._store.busy.values() if chunks.is_removed]
+        return len(removed) + len(self._store.sweeps) + len(self._cursors)
 
     async def check_chunks_of_key(self, key: bytes, state: bytes | None) -> None:
         """Check the root chunks of a key that the scrubber has reached.
