@@ -14,6 +14,7 @@ from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.redis_addresses import RedisAddresses
+from dynamo.node.extensions.stranded_keys import StrandedKeyCheck
 from dynamo.node.extensions.type_removal import TypeFence, TypeRemover
 from dynamo.node.membership.bucket_properties import BucketPropertyEditor
 from dynamo.node.membership.bucket_types import BucketTypeManager
@@ -28,7 +29,6 @@ from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.membership.removal import NodeRemover
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.membership.seed_check import SeedCheck
-from dynamo.node.membership.stranded_keys import StrandedKeyCheck
 from dynamo.node.membership.upgrade import LevelUpgrader, own_release_info
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.part import HandlerTable

@@ -24,7 +24,7 @@ from dynamo.errors import BadRequest, ConditionFailed, OutOfSpace, RequestError
 from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import RestorePageRequest
 from dynamo.node.calls import await_commit
-from dynamo.node.membership.stranded_keys import StrandedKeyCheck
+from dynamo.node.extensions.stranded_keys import StrandedKeyCheck
 from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.regions.globe import on_globe

@@ -36,6 +36,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.engine import PutRow
+from dynamo.storage.pages import Page
 from dynamo.storage.records import PARTITION_BYTES, prefix_range_end, seal, unseal
 from dynamo.storage.tables import Table
 
@@ -200,8 +201,9 @@ class StrandedKeyCheck:
 
     async def _find_stranded_key(self, name: bytes, hazard: _Hazard) -> bytes | None:
         hints = self._stores.hints
-        hint_readers = [partial(hints.keys, target) for target in hints.counts_by_target()]
-        for read_page in self._stores.objects.keys, *hint_readers:
+        readers: list[Callable[[int, bytes, bytes, int], Page]] = [self._stores.objects.keys]
+        readers += [partial(hints.keys, target) for target in hints.counts_by_target()]
+        for read_page in readers:
             for partition in range(self._view.ring.partitions):
                 after = b""
                 has_more = True
