@@ -684,7 +684,7 @@ def test_swarm_detects_planted_bug(bug, world, rules):
 def test_rename_that_races_with_a_flush_takes_effect_before_or_after_it():
     async def scenario(world):
         replies = set()
-        for delay_ms in range(-10, 20):
+        for delay_ms in range(-10, 60, 2):
             await redis(world, "n1", "SET old v")
             flush = asyncio.create_task(after(world, max(delay_ms, 0), "n2", "FLUSHDB"))
             replies.update(await after(world, max(-delay_ms, 0), "n1", "RENAME old new"))

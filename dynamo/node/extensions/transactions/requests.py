@@ -34,6 +34,7 @@ PAUSE_S_MAX: Final = 0.25
 _YIELD_S_MAX: Final = 0.2  # it holds locks, so it waits only briefly for other computations
 _SLOW_READS_MAX: Final = 16  # reads in tasks may be large
 _REQUEST_STEPS: Final = 32  # the `WorkBudget` cost of starting one request
+_RESULT_STEPS: Final = 8
 
 
 class StoredSizes:
@@ -144,7 +145,9 @@ class StepRunner:
             while ended:
                 request = ended.popleft()
                 running_bytes -= running.pop(request.key)
-                work.steps += request.size_bytes // DECODED_BYTES_PER_STEP
+                work.steps += _RESULT_STEPS + request.size_bytes // DECODED_BYTES_PER_STEP
+                if ended and work.is_pause_due:
+                    await work.pause()
                 try:
                     if request.error is not None:
                         request.result()
