@@ -110,7 +110,7 @@ class ObjectStore(ObjectReader):
         unverified: the keys whose lost records were replaced, perhaps by older states.
         dead_spans: the runs of deleted and expired objects that queries have found.
         on_written: called with the keys of each batch of writes that is coordinated here.
-        on_stored: called with the encoded key and state of each changed object, once it is durable.
+        on_stored: each is called with the encoded key and state of each change, once it is durable.
         on_concurrent: called with the key, the held and the merged state of each merge that has
             changed a copy, and left values of several actors in it.
         is_flushed: whether a flush of its bucket has made an encoded key obsolete
@@ -151,7 +151,7 @@ class ObjectStore(ObjectReader):
         self.dead_spans = DeadSpans(engine, _TABLE)
         self._derived_tables = [self.chunks, *derived_tables, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
-        self.on_stored: Callable[[bytes, bytes], None] | None = None
+        self.on_stored: list[Callable[[bytes, bytes], None]] = []
         self.on_concurrent: Callable[[bytes, Siblings, Siblings], None] = lambda *_: None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
         self.check_write: Callable[[bytes, bytes], None] | None = None
@@ -641,11 +641,11 @@ class ObjectStore(ObjectReader):
                 if change.after:
                     self.repaired += 1
                 self.chunks.chunks_at(storage_key).sweep_later()
-        if self.on_stored is not None and error is None:
+        if self.on_stored and error is None:
             for change in commit.changes:
-                if change.after:
+                for listener in tuple(self.on_stored) if change.after else ():
                     try:
-                        self.on_stored(change.key, change.after)
+                        listener(change.key, change.after)
                     except Exception as failure:
                         report_callback_failure(failure)
         outcome = error

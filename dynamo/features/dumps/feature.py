@@ -5,9 +5,11 @@ from functools import partial
 from dynamo.api.api import Api
 from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.http import dump_routes, transfer_routes
+from dynamo.features.dumps.node.change_collector import ChangeCollector
 from dynamo.features.dumps.node.chunk_dumper import ChunkDumper
 from dynamo.features.dumps.node.dump_reader import DumpReader
 from dynamo.features.dumps.node.dump_restorer import DumpRestorer
+from dynamo.features.dumps.node.lock_tracker import LockTracker
 from dynamo.node.calls import in_background
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.feature import Feature
@@ -15,7 +17,7 @@ from dynamo.node.node import Node
 
 
 class Dumps(Feature):
-    """Reads and restores pages of keys. Its peers need no more than the store's own messages."""
+    """Reads and restores pages of keys, and tracks the locks of transactions for dumps."""
 
     routes = (*dump_routes.routes(), *transfer_routes.routes())
 
@@ -33,9 +35,13 @@ class Dumps(Feature):
         for_restores = replica_client(node.pages.send)
         chunks = ChunkDumper(view, node.chunks)
         update = node.coordinator.update
+        resolve = node.lock_resolver.resolve_if_locked
         node.installed.add(
-            DumpReader(view, node.time, for_dumps, chunks, node.ask_hints, ctx.work_budget)
+            DumpReader(view, node.time, for_dumps, chunks, node.ask_hints, ctx.work_budget, resolve)
         )
+        node.installed.add(ChangeCollector(node, for_dumps))
+        self._tracker = node.installed.add(LockTracker(node))
+        self.parts = [self._tracker]
         node.installed.add(
             DumpRestorer(ctx, view, node.time, for_restores, node.modes, update, node.publisher)
         )
@@ -43,3 +49,6 @@ class Dumps(Feature):
     def add_services(self, api: Api, node: Node) -> None:
         api.installed.add(DumpService(node))
         api.buckets.find_empty = node.installed[DumpReader].find_empty
+
+    async def close(self) -> None:
+        self._tracker.close()

@@ -168,7 +168,8 @@ def test_dump_waits_for_write_held_only_by_stand_ins():
         await put(world, at, KEY, "sloppy", W2)
         with pytest.raises(NotReady, match=owners[0]):
             await take_dump(world, at)
-        assert all(page.may_lack for page in (await take_dump(world, at, best_effort=True))[1])
+        _, (*pages, last) = await take_dump(world, at, best_effort=True)
+        assert {page.may_lack for page in pages} == {last.gaps.may_split_transactions} == {True}
         await asyncio.gather(*map(world.start, owners))
         await until(lambda: world.node(at).view.reachable.issuperset(owners), within_s=30)
         if world.options.settings.hinted_handoff:

@@ -1,6 +1,10 @@
 """Backups of simulated machines, as `dynamo backup` makes them, and starts on them; dumps."""
 
+import io
 from collections import Counter
+from contextlib import nullcontext
+from itertools import count
+from pathlib import Path
 from typing import NamedTuple
 
 from chaos.simulation.world import EPOCH_MS, World
@@ -10,9 +14,13 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import RequestError
 from dynamo.features.dumps.api.dumps import DumpService
+from dynamo.features.dumps.commands.dump_pages import fetch_pages
+from dynamo.features.dumps.commands.page_source import PageSource
+from dynamo.features.dumps.commands.page_spool import PageSpool
 from dynamo.features.dumps.rules.contents import (
     DumpCursor,
-    DumpPageRequest,
+    DumpPage,
+    DumpStart,
     KeySelection,
     RestorePageRequest,
     RestorePreparation,
@@ -52,41 +60,59 @@ def restore_backups(world, copies):
         machine.disk, machine.lineage, machine.backup = copy
 
 
+class _ApiClient:
+    """Calls a node's `DumpService` as its HTTP routes do."""
+
+    methods = {  # noqa: RUF012
+        "/admin/dump": "begin_dump",
+        "/admin/dump/pages": "read_page",
+        "/admin/dump/changes": "collect_changes",
+        "/admin/dump/keys": "reread_keys",
+    }
+
+    def __init__(self, world, at, between):
+        self._world, self._at, self._between = world, at, between
+
+    async def post(self, path, asked, _shape):
+        method = self.methods[path]
+        return await self._world.ask(
+            self._at, lambda api: getattr(api.installed[DumpService], method)(asked)
+        )
+
+    async def retry(self, attempt, _retry_s):
+        if self._between is None:
+            return await attempt(False)
+        for failures in count():
+            try:
+                answer = await attempt(failures > 0)
+            except RequestError:
+                await self._between()
+                continue
+            if isinstance(answer, DumpPage):
+                await self._between()
+            return answer
+        raise AssertionError
+
+
+async def fetch_dump(client, selection=EVERYTHING, *, best_effort=False, strict=True, retry_s=0):
+    """The header and the pages, as the command fetches them through `client`."""
+    start = await client.post("/admin/dump", selection, DumpStart)
+    pages = fetch_pages(
+        PageSource(client, start, retry_s=retry_s, best_effort=best_effort, strict=strict),
+        DumpCursor(),
+        defers=start.has_transactions,
+        new_spool=lambda: nullcontext(PageSpool(io.BytesIO(), Path())),
+        warn=lambda _text: None,
+    )
+    return start.header, [page async for page in pages]
+
+
 async def take_dump(
     world, at="n1", selection=EVERYTHING, *, best_effort=False, strict=True, between=None
 ):
     """The header and the pages. With `between`, failures are retried, as the command does."""
-    begun = await world.ask(at, lambda api: api.installed[DumpService].begin_dump(selection))
-    header = begun.header
-    pages = []
-    cursor = DumpCursor()
-    while cursor.partition < header.partitions:
-        wanted = DumpPageRequest(
-            origin=header.origin,
-            selection=selection,
-            bucket_types=[entry.bucket_type for entry in header.buckets],
-            behind=begun.behind,
-            cursor=cursor,
-            best_effort=best_effort,
-            format=header.format,
-            strict=strict,
-        )
-        try:
-            pages.append(
-                await world.ask(
-                    at, lambda api, wanted=wanted: api.installed[DumpService].read_page(wanted)
-                )
-            )
-            cursor = pages[-1].cursor
-        except RequestError:
-            if between is None:
-                raise
-            begun = await world.ask(
-                at, lambda api: api.installed[DumpService].begin_dump(selection)
-            )
-        if between is not None:
-            await between()
-    return header, pages
+    client = _ApiClient(world, at, between)
+    return await fetch_dump(client, selection, best_effort=best_effort, strict=strict)
 
 
 async def prepared(world, dump, *, keep_properties=False):

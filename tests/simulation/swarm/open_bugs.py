@@ -25,7 +25,7 @@ class OpenBug:
         return plan.names.issuperset(self.parts) and re.search(self.pattern, str(violation))
 
 
-OPEN_BUGS = (OpenBug("a dump can hold part of a transaction", "^restored total: ", ("dump",)),)
+OPEN_BUGS: tuple[OpenBug, ...] = ()
 
 
 def set_aside(result, plan):

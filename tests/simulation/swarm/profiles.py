@@ -14,7 +14,7 @@ from tests.simulation.swarm.machines import profile as machines
 from tests.simulation.swarm.onset import profile as onset
 from tests.simulation.swarm.parts.configurations import CONFIGURATIONS
 from tests.simulation.swarm.parts.faults import FAULTS
-from tests.simulation.swarm.parts.operations import OPERATIONS
+from tests.simulation.swarm.parts.operations import OPERATIONS, DumpAndRestore
 from tests.simulation.swarm.retries import profile as retries
 from tests.simulation.swarm.updates import profile as updates
 
@@ -53,6 +53,24 @@ PROFILES = {
     "mixed": MIXED,
     "brief": replace(MIXED, workloads=Choice(WORKLOADS), faults=Choice(FAULTS), rounds=(1,)),
     "causal": causal.PROFILE,
+    "dumps": Profile(
+        configurations=Choice(_named("mixed-n_val", "uneven-links", "cold-caches"), (0, 0, 1)),
+        workloads=Choice(
+            _named("redis-transfers", "http-transfers"), (0, 0, 1), always=_named("redis-batches")
+        ),
+        faults=Choice(
+            tuple(
+                fault.using(duration_s=OneOf(0.3, 1.5, 4.0))
+                for fault in FAULTS
+                if fault.name != "region-outage"
+            ),
+        ),
+        operations=Choice(
+            _named("join", "leave", "flush", "change-n_val"),
+            counts=(0, 0, 1),
+            always=(DumpAndRestore.using(dump_count=4),),
+        ),
+    ),
     "grace": grace.PROFILE,
     "late": late.PROFILE,
     "machines": machines.PROFILE,

@@ -69,7 +69,7 @@ async def test_failing_table_and_observer_do_not_keep_a_write_from_ending():
 
     opened = Opened()
     opened.store.add_derived_table(FailingTable())
-    opened.store.on_stored = fail
+    opened.store.on_stored.append(fail)
     async with asyncio.timeout(1):
         encoded = await opened.write(K, blind(b"1"))
     assert opened.store.get(K) == encoded

@@ -1,10 +1,11 @@
 """Dumps of a cluster, and their restore, page by page. Any node can take the next request."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Final, cast
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynamo.core.buckets.property_rules import with_type_defaults
@@ -16,6 +17,7 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, NotReady, Overloaded, UnknownBucketType
+from dynamo.features.dumps.node.change_collector import ChangeCollector
 from dynamo.features.dumps.node.dump_reader import DumpReader
 from dynamo.features.dumps.node.dump_restorer import DumpRestorer
 from dynamo.features.dumps.rules.bucket_entries import bucket_entries_of, without_dormant_properties
@@ -35,6 +37,7 @@ from dynamo.features.dumps.rules.contents import (
 )
 from dynamo.features.dumps.rules.decisions import RestoreRules, decide
 from dynamo.features.dumps.rules.states import DumpedState, iter_validated_states
+from dynamo.features.dumps.rules.tracking import ChangesRequest, LockedKeys, RereadRequest
 from dynamo.features.dumps.rules.unfinished import RestoreRecord
 from dynamo.node.membership.lone_founder import why_cluster_is_unconfirmed
 from dynamo.node.node import Node
@@ -53,6 +56,7 @@ class DumpService:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._reader = node.installed[DumpReader]
+        self._changes = node.installed[ChangeCollector]
         self._restorer = node.installed[DumpRestorer]
         self._view = node.view
         self._n_val = cast("int", with_type_defaults(node.cluster.type_defaults)["n_val"])
@@ -103,15 +107,33 @@ class DumpService:
             buckets=entries,
         )
         with self._limit_concurrency():
-            return DumpStart(header, await self._reader.wait_for_hints())
+            behind = await self._reader.wait_for_hints()
+            return DumpStart(header, behind, await self._changes.may_have_transactions(selection))
 
     async def read_page(self, request: DumpPageRequest) -> DumpPage:
         """The next page of a dump; for errors see `DumpReader.read_page`."""
+        with self._continuing_dump(request.origin):
+            page = await self._reader.read_page(request)
+            if page.cursor.partition < self._view.ring.partitions or request.is_tracked:
+                return page
+            found = await self._changes.may_have_transactions(request.selection)
+            return replace(page, has_transactions=found or UNSET)
+
+    async def reread_keys(self, request: RereadRequest) -> DumpPage:
+        """Read keys that transactions have changed during a dump; see `DumpReader.reread`."""
+        with self._continuing_dump(request.page.origin):
+            return await self._reader.reread(request)
+
+    async def collect_changes(self, request: ChangesRequest) -> LockedKeys:
+        """Find the keys that transactions have locked; see `ChangeCollector.collect`."""
+        with self._continuing_dump(request.origin):
+            return await self._changes.collect(request)
+
+    def _continuing_dump(self, origin: DumpOrigin) -> AbstractContextManager[None]:
         self._require_confirmed_cluster()
-        if request.origin != self._origin:
+        if origin != self._origin:
             raise BadRequest("the dump was started on a different cluster")
-        with self._limit_concurrency():
-            return await self._reader.read_page(request)
+        return self._limit_concurrency()
 
     async def prepare_restore(
         self, preparation: RestorePreparation, *, dry_run: bool = False

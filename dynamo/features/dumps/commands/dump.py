@@ -7,20 +7,26 @@ Each page is verified while the nodes prepare the next one, so pipes are verifie
 
 import asyncio
 import os
+import tempfile
 from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import dataclass, field
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field, fields
+from functools import partial
+from itertools import takewhile
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, NamedTuple, cast
 
 import click
+from msgspec.structs import replace
 
 from dynamo.commands.bucket_names import (
     NoKeysSelected,
     allow_empty_option,
 )
 from dynamo.commands.key_options import help_examples
+from dynamo.commands.printing import as_one_line
 from dynamo.commands.progress import ProgressLine
+from dynamo.core.ids import type_prefix
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.features.dumps.commands.dump_checks import (
@@ -28,17 +34,20 @@ from dynamo.features.dumps.commands.dump_checks import (
     print_gaps,
     print_omitted_keys,
 )
+from dynamo.features.dumps.commands.dump_pages import TransactionsBegan, fetch_pages
 from dynamo.features.dumps.commands.dump_requests import (
     DumpClient,
     key_selection_of,
     with_dump_options,
 )
+from dynamo.features.dumps.commands.page_source import PageSource
+from dynamo.features.dumps.commands.page_spool import open_spool
+from dynamo.features.dumps.rules.bucket_entries import transactional_types_of
 from dynamo.features.dumps.rules.contents import (
     DumpCursor,
     DumpGaps,
     DumpHeader,
     DumpPage,
-    DumpPageRequest,
     DumpStart,
     KeySelection,
 )
@@ -58,6 +67,13 @@ from dynamo.terminal.output_files import (
 _INCOMPLETE_STATUS: Final = 3
 
 
+class _Options(NamedTuple):
+    retry_s: float
+    best_effort: bool
+    strict: bool
+    spool_directory: Path
+
+
 @dataclass(slots=True)
 class _DumpProgress:
     """The progress of a dump."""
@@ -71,7 +87,14 @@ class _DumpProgress:
     omitted_keys: int = 0
     may_lack: bool = False
     gaps: DumpGaps = field(default_factory=DumpGaps)
+    has_transactional_keys: bool = False
     has_stale_end: bool = False  # truncate first: an earlier run may have left trailing bytes
+
+    def reset(self) -> None:
+        """Forget everything that was written."""
+        empty = _DumpProgress(self.verifier and DumpVerifier(), has_stale_end=True)
+        for one in fields(self):
+            setattr(self, one.name, getattr(empty, one.name))
 
     def count(self, page: DumpPage) -> None:
         self.cursor = page.cursor
@@ -79,6 +102,10 @@ class _DumpProgress:
         self.omitted_keys += len(page.omitted or ())
         self.may_lack |= page.may_lack and not page.omitted
         self.gaps = self.gaps.union(page.gaps)
+        if self.header and not self.has_transactional_keys:
+            prefixes = tuple(map(type_prefix, transactional_types_of(self.header)))
+            keys = (*page.keys, *(piece.key for piece in page.pieces), *(page.omitted or ()))
+            self.has_transactional_keys = any(key.startswith(prefixes) for key in keys)
         if self.verifier and self.header:
             self.consistent_keys = self.consistent_keys or ConsistentKeyChecker(self.header)
             self.consistent_keys.check_page(page)
@@ -116,7 +143,7 @@ class _DumpProgress:
     "--best-effort",
     is_flag=True,
     help="Dump the available data instead of failing when too many nodes are down to guarantee"
-    " that every acknowledged write is included.",
+    " that every acknowledged write and only whole transactions are included.",
 )
 @click.option(
     "--strict",
@@ -154,23 +181,35 @@ def dump(
     """Back up a running cluster to a single file.
 
     The dump contains every write that was acknowledged before it started, as well as bucket types
-    and properties. If a node is down, the command warns that writes with w=1 may be missing. The
-    dump does not contain users. If FILE is `-`, it is written to standard output. Use `dynamo
-    restore` to load it into any cluster.
+    and properties. It contains all writes of a transaction or none. If a node is down, the command
+    warns that writes with w=1 may be missing. The dump does not contain users. If FILE is `-`, it
+    is written to standard output. Use `dynamo restore` to load it into any cluster.
     """
     if strict and best_effort:
         raise click.UsageError("--strict and --best-effort cannot be combined")
     selection = key_selection_of(bucket_type, bucket, prefix)
     written = _DumpProgress(DumpVerifier() if verify else None)
 
+    is_file = not is_stream(file)
+    directory = Path(os.path.realpath(file)).parent if is_file else Path(tempfile.gettempdir())
+    options = _Options(retry_s, best_effort, strict, directory)
+
     def write(out: BinaryIO) -> None:
-        asyncio.run(_dump(urls, selection, out, written, retry_s, best_effort, strict))
+        try:
+            asyncio.run(_dump(urls, selection, out, written, options))
+        except TransactionsBegan:
+            if not is_file:
+                raise
+            ProgressLine.print_message("transactions may have changed dumped keys; starting again")
+            out.seek(0)
+            written.reset()
+            asyncio.run(_dump(urls, selection, out, written, options))
         if selection.encoded_key_prefix() and not (
             written.keys or written.omitted_keys or allow_empty
         ):
             raise NoKeysSelected("--type, --bucket and --prefix")
 
-    if not is_stream(file):
+    if is_file:
         size_bytes = _to_file(file, write, written, resume=resume, overwrite=overwrite)
         to = f" to {file}, {size_bytes / 1e6:.1f} MB"
     elif resume:
@@ -207,7 +246,7 @@ def dump(
         raise click.ClickException(
             "\n".join(f"dump verification failed: {problem}" for problem in problems)
         )
-    if detailed_exit_code and (written.may_lack or written.gaps.nodes):
+    if detailed_exit_code and (written.may_lack or written.gaps != DumpGaps()):
         raise click.exceptions.Exit(_INCOMPLETE_STATUS)
 
 
@@ -221,10 +260,10 @@ def _to_file(
 ) -> int:
     """Write FILE.partial and rename it to FILE. Returns its size in bytes."""
     path = resolve_output_file(path, overwrite=overwrite)
-    partial = partial_path_of(path)
-    if resume and not partial.exists():
+    partial_path = partial_path_of(path)
+    if resume and not partial_path.exists():
         raise click.ClickException(
-            f"cannot resume: {partial} does not exist; omit --resume to start a new dump"
+            f"cannot resume: {partial_path} does not exist; omit --resume to start a new dump"
         )
     with open_atomic_file(path, overwrite=overwrite, is_leftover=_is_dump) as out:
         if resume:
@@ -239,7 +278,7 @@ def _to_file(
             if written.header is None and not os.fstat(out.fileno()).st_size:
                 discard_partial_file(out, path)
             elif written.header is not None and not isinstance(error, BadRequest):
-                error.add_note(f"To continue {partial}, run the command again with --resume.")
+                error.add_note(f"To continue {partial_path}, run the command again with --resume.")
             raise
         return out.tell()
 
@@ -258,7 +297,7 @@ def _resume_partial_file(out: BinaryIO, written: _DumpProgress) -> None:
         written.header = reader.header
         written.frames = FrameWriter(reader.checksum)
         end = reader.offset
-        for page in reader.read_pages():
+        for page in takewhile(lambda page: not page.cursor.is_deferred, reader.read_pages()):
             if written.verifier:
                 written.verifier.verify_page(page)
             print_omitted_keys(page, {})
@@ -269,58 +308,74 @@ def _resume_partial_file(out: BinaryIO, written: _DumpProgress) -> None:
 
 
 async def _dump(
-    urls: list[str],
-    selection: KeySelection,
-    out: BinaryIO,
-    written: _DumpProgress,
-    retry_s: float,
-    best_effort: bool,
-    strict: bool,
+    urls: list[str], selection: KeySelection, out: BinaryIO, written: _DumpProgress, how: _Options
 ) -> None:
     """Fetch and write the remaining pages of a dump."""
-
-    async def next_page(has_failed: bool) -> DumpPage:
-        if has_failed:  # the set of lagging nodes may have changed since the failure
-            behind[:] = (await client.post("/admin/dump", selection, DumpStart)).behind
-        wanted = DumpPageRequest(
-            origin=header.origin,
-            selection=selection,
-            bucket_types=[entry.bucket_type for entry in header.buckets if not entry.bucket],
-            behind=behind,
-            cursor=cursor,
-            best_effort=best_effort,
-            format=header.format,
-            strict=strict,
-        )
-        return await client.post("/admin/dump/pages", wanted, DumpPage)
-
     async with DumpClient(urls) as client:
-        begun = await client.post("/admin/dump", selection, DumpStart)
-        header = written.header or begun.header
-        behind = begun.behind
-        if (header.origin, header.selection) != (begun.header.origin, selection):
-            raise BadRequest(
-                "the partial dump is from a different cluster, or was started with a different"
-                " --type, --bucket or --prefix; use the same options, or omit --resume"
-            )
-        if strict and written.may_lack:
-            raise BadRequest(
-                "the partial dump may lack acknowledged writes; omit --resume or --strict"
-            )
+        start = await client.post("/admin/dump", selection, DumpStart)
+        if written.header is not None:
+            _check_resumable(written, start, strict=how.strict)
+            if start.has_transactions and written.has_transactional_keys:
+                raise TransactionsBegan
+            start = replace(start, header=written.header)
+        header = start.header
         if written.has_stale_end:
             out.truncate()
         if written.header is None:
             written.header, written.frames = header, FrameWriter(FIRST_LINES[header.format])
             out.write(FIRST_LINES[header.format] + written.frames.encode_frame(header))
+        if written.cursor.partition == header.partitions:
+            return
+        source = PageSource(
+            client, start, retry_s=how.retry_s, best_effort=how.best_effort, strict=how.strict
+        )
+        pages = fetch_pages(
+            source,
+            written.cursor,
+            defers=_defers_transactional_types(start, written),
+            new_spool=partial(open_spool, how.spool_directory),
+            warn=lambda text: ProgressLine.print_message(as_one_line(text)),
+        )
         progress = ProgressLine("dumping", header.partitions)
+        read_keys = written.keys
+
+        def show_progress(page: DumpPage) -> None:
+            nonlocal read_keys
+            read_keys += len(page.keys)
+            progress.update(page.cursor.partition, read_keys)
+
+        source.on_progress = show_progress
         page: DumpPage | None = None
-        cursor = written.cursor
-        while cursor.partition < header.partitions:
-            appending = asyncio.create_task(asyncio.to_thread(written.append, page, out))
-            try:
-                page = await client.retry(next_page, retry_s)
-            finally:
-                await appending
-            cursor = page.cursor
-            progress.update(cursor.partition, written.keys + len(page.keys))
-        written.append(page, out)
+        async with aclosing(pages):
+            while True:
+                appending = asyncio.create_task(asyncio.to_thread(written.append, page, out))
+                try:
+                    page = await anext(pages, None)
+                finally:
+                    await appending
+                if page is None:
+                    return
+
+
+def _check_resumable(written: _DumpProgress, start: DumpStart, *, strict: bool) -> None:
+    old, new = cast("DumpHeader", written.header), start.header
+    if (old.origin, old.selection) != (new.origin, new.selection):
+        raise BadRequest(
+            "the partial dump is from a different cluster, or was started with a different"
+            " --type, --bucket or --prefix; use the same options, or omit --resume"
+        )
+    if strict and written.may_lack:
+        raise BadRequest("the partial dump may lack acknowledged writes; omit --resume or --strict")
+
+
+def _defers_transactional_types(start: DumpStart, written: _DumpProgress) -> bool:
+    if not transactional_types_of(start.header) or written.has_transactional_keys:
+        return False
+    if start.has_transactions is None:
+        ProgressLine.print_message(
+            "warning: the node runs 0.15.0, so the dump may hold part of a transaction; use --node"
+            " to choose an upgraded node"
+        )
+        return False
+    # The pages of a resumed dump may have skipped those types.
+    return start.has_transactions or written.cursor != DumpCursor()

@@ -33,6 +33,8 @@ def print_gaps(gaps: DumpGaps) -> None:
             " the last complete dump"
         )
         ProgressLine.print_message(as_one_line(warning))
+    if gaps.may_split_transactions:
+        ProgressLine.print_message("warning: the dump may hold only part of some transactions")
     for name in gaps.buckets:
         warning = f"warning: {describe_bucket(name)} may lack acknowledged writes in this dump"
         ProgressLine.print_message(as_one_line(warning))

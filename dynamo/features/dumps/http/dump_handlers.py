@@ -16,6 +16,7 @@ from dynamo.features.dumps.rules.contents import (
     decode,
     encode,
 )
+from dynamo.features.dumps.rules.tracking import ChangesRequest, RereadRequest
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import VARY, HttpReply
@@ -40,6 +41,8 @@ class DumpHandlers:
         large_bodies = BodyReader(api.memory, _BODY_BYTES_MAX)
         self.begin = partial(_answer, small_bodies, KeySelection, dumps.begin_dump)
         self.page = partial(_answer, small_bodies, DumpPageRequest, dumps.read_page)
+        self.changes = partial(_answer, small_bodies, ChangesRequest, dumps.collect_changes)
+        self.reread = partial(_answer, large_bodies, RereadRequest, dumps.reread_keys)
         self.prepare = partial(_answer, large_bodies, RestorePreparation, dumps.prepare_restore)
         self.restore = partial(_answer, large_bodies, RestorePageRequest, dumps.restore_page)
         self.keys = partial(_answer, large_bodies, RestoreKeysRequest, dumps.restore_keys)

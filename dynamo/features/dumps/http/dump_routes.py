@@ -57,6 +57,29 @@ def routes() -> Iterator[HttpRoute]:
     )
     yield HttpRoute(
         "POST",
+        "/admin/dump/changes",
+        lambda on: on.of_feature(DumpHandlers).changes,
+        "collectDumpChanges",
+        "Find the keys that transactions have locked during a dump. The request can delay new"
+        " transactions for a second.",
+        _answers("The keys, and the state to send with the next request."),
+        needs=_DUMPS,
+        body=_BODY,
+        no_store=True,
+    )
+    yield HttpRoute(
+        "POST",
+        "/admin/dump/keys",
+        lambda on: on.of_feature(DumpHandlers).reread,
+        "rereadDumpKeys",
+        "Read the keys that transactions have changed during a dump again.",
+        _answers("The keys, their stored states, and those that are still locked."),
+        needs=_DUMPS,
+        body=_BODY,
+        no_store=True,
+    )
+    yield HttpRoute(
+        "POST",
         "/admin/restore",
         lambda on: on.of_feature(DumpHandlers).prepare,
         "prepareRestore",

@@ -6,6 +6,7 @@ moment. If they are gone anyway, as when a dump is resumed much later, the key's
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import groupby
 from typing import Final
 
@@ -99,9 +100,9 @@ class ChunkDumper:
         Returns the ids still to read.
         """
         copier = self._copier
-        is_first = begun is None
         awaited = begun.awaited if begun else roots
-        sources = list(dict.fromkeys([*copier.chunk_sources(key), *sorted(self._view.reachable)]))
+        is_first = awaited == roots
+        sources = self._sources(key)
         while awaited and not have_enough_chunks_for_page(pieces):
             # Most collections fit into the first batch of chunks, so the first read pins none.
             pin_s = 0 if is_first else PIN_S_MAX
@@ -112,6 +113,23 @@ class ChunkDumper:
             is_first = False
             await asyncio.sleep(0)
         return awaited
+
+    async def pin(self, page: DumpPage) -> None:
+        """Keep the chunks of a page's large collections, for a dump that fetches them later."""
+
+        async def work(left: Iterator[tuple[bytes, bytes]]) -> None:
+            for key, state in left:
+                if roots := root_chunk_ids_in_encoded(state):
+                    request = ReadChunks(key, roots, roots, False, 0, PIN_S_MAX)
+                    with suppress(ChunksMissing):  # fetching them will fail too
+                        await self._copier.read_page(self._sources(key), request)
+
+        await asyncio.gather(*map(work, [zip(page.keys, page.states, strict=True)] * KEYS_AT_ONCE))
+
+    def _sources(self, key: bytes) -> list[NodeId]:
+        return list(
+            dict.fromkeys([*self._copier.chunk_sources(key), *sorted(self._view.reachable)])
+        )
 
     # -- restoring -------------------------------------------------------------------------------
 

@@ -21,16 +21,16 @@ strict, it also names a bucket with W = 1 instead of being refused (`core/dumps/
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Set
-from itertools import compress
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynamo.core.buckets.property_settings import SLOTS_PREFIXES
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.cluster.preference_list import Slot
-from dynamo.core.datatypes.locks import without_locks
+from dynamo.core.datatypes.locks import has_lock_with_slot, without_locks
 from dynamo.core.dumps.absences import AbsenceLimits, absence_limits
 from dynamo.core.ids import (
     TAG_START,
@@ -40,7 +40,6 @@ from dynamo.core.ids import (
     decode_bucket,
     generation_prefix,
     type_prefix,
-    without_generation_tag,
 )
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import Conflicts
@@ -56,8 +55,13 @@ from dynamo.features.dumps.rules.contents import (
     DumpPageRequest,
     KeySelection,
 )
+from dynamo.features.dumps.rules.tracking import RereadRequest
 from dynamo.node.extensions.coverage import scans
-from dynamo.node.extensions.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
+from dynamo.node.extensions.coverage.bulk_replica_client import (
+    PAGE_BYTES,
+    BulkReplicaClient,
+    MergedKeyCopies,
+)
 from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_sort_key
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -88,8 +92,10 @@ class DumpReader:
         chunks: ChunkDumper,
         hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
         work_budget: WorkBudget,
+        resolve_if_locked: Callable[[bytes, bytes], bool],
     ) -> None:
         """`hints` asks all members which hints they hold."""
+        self._resolve_if_locked = resolve_if_locked
         self.chunks = chunks
         self._view = view
         self._replica_client = replica_client
@@ -106,7 +112,7 @@ class DumpReader:
         """
         until_s = self._clock_s() + HINTS_S_MAX
         reports = await self._hints()
-        silent = {node for node in self._keepers() if reports.get(node) is None}
+        silent = {node for node in possible_holders(self._view) if reports.get(node) is None}
         awaited = {(holder, target) for holder, target in _held(reports) if target not in silent}
         while awaited and self._clock_s() < until_s:
             await asyncio.sleep(HINTS_POLL_S)
@@ -126,6 +132,7 @@ class DumpReader:
         until_s = self._clock_s() + PAGE_S
         limits = self._absence_limits(request.selection, strict=request.strict)
         gaps = DumpGaps()
+        locked: list[bytes] = []
         page = DumpPage([], [], request.cursor)
         size_bytes = 0
         share = self._work_budget.new_share()
@@ -135,26 +142,38 @@ class DumpReader:
                     request, page.cursor, limits
                 )
                 gaps = gaps.union(more.gaps)
+                locked += more.locked or ()
                 more = await self.chunks.add_chunks_to_page(more, page.cursor, request)
             except RequestError:
                 if page.cursor == request.cursor:
                     raise
                 break
-            read_bytes = sum(map(len, more.states))
-            await share.spend(len(more.keys) * _KEY_STEPS + read_bytes // BYTES_PER_STEP)
+            await share.spend(_steps_for(more))
             page = page.concatenate(more)
-            size_bytes += read_bytes
+            size_bytes += sum(map(len, more.states))
             is_full = len(page.keys) >= scans.PAGE_KEYS or size_bytes >= PAGE_BYTES
             if is_full or have_enough_chunks_for_page(page.pieces) or self._clock_s() >= until_s:
                 break
-        # Strip the flush generation from the keys, so that a dump can be restored into any
-        # generation.
         current = list(map(self._view.generations.is_in_current_generation, page.keys))
-        keys = map(without_generation_tag, compress(page.keys, current))
-        states = compress(page.states, current)
-        pieces = [replace(piece, key=without_generation_tag(piece.key)) for piece in page.pieces]
-        page = DumpPage(list(keys), list(states), page.cursor, page.may_lack, pieces)
-        return replace(page, gaps=gaps) if gaps.nodes else page
+        page = replace(page, gaps=gaps if gaps.nodes else UNSET).only_keys(current)
+        return replace(page, locked=locked) if request.is_tracked else page.without_generations()
+
+    async def reread(self, request: RereadRequest) -> DumpPage:
+        """Read the first of some keys again, or the chunks of one. Raises as `read_page` does."""
+        view = self._view
+        asked = request.page
+        if (unfinished := asked.cursor.page_of_partly_dumped_key()) is not None:
+            return await self.chunks.add_chunks_to_page(unfinished, asked.cursor, asked)
+        placement = view.placement
+        nodes = sorted(view.reachable)
+        found = await self._replica_client.read(request.keys, lambda _: nodes, view.ring.epoch)
+        absent = {*asked.behind, *possible_holders(view).difference(nodes)}
+        cursor = DumpCursor(after=found[-1].key)
+        limits = self._absence_limits(asked.selection, strict=asked.strict)
+        page = self._page_of(found, nodes, absent, placement, asked, limits, cursor)
+        await self.chunks.pin(page)
+        await self._work_budget.new_share().spend(_steps_for(page))
+        return page
 
     async def find_empty(self, names: Set[Bucket]) -> set[Bucket]:
         """The types and buckets among `names` that provably contain no live key.
@@ -203,7 +222,7 @@ class DumpReader:
             policy=Conflicts.SIBLINGS,
             epoch=view.ring.epoch,
         )
-        unheard = set(self._keepers().difference(view.reachable))
+        unheard = set(possible_holders(self._view).difference(view.reachable))
         pending = [(node, first) for node in sorted(view.reachable)]
         while pending and candidates and self._clock_s() < until_s:
             requests = pending
@@ -223,17 +242,6 @@ class DumpReader:
                         bucket = decode_bucket(bucket_and_type_prefixes(key)[0])
                         candidates -= {bucket, Bucket(bucket_type, b"")}
         return unheard
-
-    def _keepers(self) -> frozenset[NodeId]:
-        """The nodes that may hold one of the W copies of an acknowledged write.
-
-        That includes leaving nodes and new gateways, which may hold hints.
-        """
-        view = self._view
-        members = view.placement.members
-        return view.placement.replica_nodes.union(
-            node for node in members if not view.is_removed(node)
-        )
 
     def _absence_limits(self, selection: KeySelection, *, strict: bool) -> AbsenceLimits:
         return absence_limits(
@@ -265,13 +273,31 @@ class DumpReader:
             return DumpPage(
                 [], [], DumpCursor(cursor.partition, prefix_range_end(tagged_keys) or b"")
             )
-        keys, holders, until = self._merge_listings(listings, prefix, set(request.bucket_types))
+        keys, holders, until = self._merge_listings(listings, prefix, request)
         found = await self._replica_client.read(
             keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch
         )
         if len(found) < len(keys):
             until = found[-1].key
-        absent = {*request.behind, *self._keepers().difference(listings)}
+        absent = {*request.behind, *possible_holders(self._view).difference(listings)}
+        after = (
+            DumpCursor(cursor.partition + 1)
+            if until is None
+            else DumpCursor(cursor.partition, until)
+        )
+        return self._page_of(found, holders, absent, placement, request, limits, after)
+
+    def _page_of(
+        self,
+        found: Sequence[MergedKeyCopies],
+        holders: Sequence[NodeId],
+        absent: set[NodeId],
+        placement: Placement,
+        request: DumpPageRequest,
+        limits: AbsenceLimits,
+        after: DumpCursor,
+    ) -> DumpPage:
+        """The live keys among those that were read from `holders`, if enough have responded."""
         # Count the missing answers per key: different keys may be damaged on different nodes.
         unread = [
             set(holders) - set(copies.clocks)
@@ -285,16 +311,23 @@ class DumpReader:
         gaps = DumpGaps(tuple(absent.union(*unread)), tuple(at_risk))
         now_ms = self._cluster_ms()
         live = [copies for copies in found if copies.state and not is_dead(copies.state, now_ms)]
-        after = (
-            DumpCursor(cursor.partition + 1)
-            if until is None
-            else DumpCursor(cursor.partition, until)
-        )
         states = [without_locks(copies.state) for copies in live]
-        return DumpPage([copies.key for copies in live], states, after, bool(at_risk), gaps=gaps)
+        page = DumpPage([copies.key for copies in live], states, after, bool(at_risk), gaps=gaps)
+        return replace(page, locked=self._locked_keys(found)) if request.is_tracked else page
+
+    def _locked_keys(self, found: Sequence[MergedKeyCopies]) -> list[bytes]:
+        """The keys that an atomic write has locked. Abandoned locks are resolved meanwhile."""
+        is_current = self._view.generations.is_in_current_generation
+        return [
+            copies.key
+            for copies in found
+            if has_lock_with_slot(copies.state)
+            and is_current(copies.key)
+            and self._resolve_if_locked(copies.key, copies.state)
+        ]
 
     def _merge_listings(
-        self, listings: Mapping[NodeId, ReplicaScan], prefix: bytes, bucket_types: Set[bytes]
+        self, listings: Mapping[NodeId, ReplicaScan], prefix: bytes, request: DumpPageRequest
     ) -> tuple[list[bytes], list[NodeId], bytes | None]:
         """Take the range of keys that every listing covers.
 
@@ -310,10 +343,13 @@ class DumpReader:
         until = until and max(until, self._generation_start(until))
         holders = [node for node, (live, dead) in taken.items() if live or dead]
         is_current = self._view.generations.is_in_current_generation
-        listed = {key for live, _ in taken.values() for key in live if is_current(key)}
+        listed = {key for live, _ in taken.values() for key in live}
+        if request.is_tracked:  # a key without a value can be locked too
+            listed.update(*(dead for _, dead in taken.values()))
+        bucket_types = set(request.bucket_types)
         selected = (
             key
-            for key in listed
+            for key in filter(is_current, listed)
             if key.startswith(prefix)
             and bucket_and_type_prefixes(key)[1][1:] in bucket_types
             and not key.startswith(SLOTS_PREFIXES)
@@ -347,6 +383,19 @@ class DumpReader:
         for node, reply in zip(nodes, replies, strict=True):
             listings[node].add_reply(reply, _is_valid)
         return {node: listing for node, listing in listings.items() if not listing.has_failed}
+
+
+def possible_holders(view: ClusterView) -> frozenset[NodeId]:
+    """The nodes that may hold one of the W copies of an acknowledged write.
+
+    That includes leaving nodes and new gateways, which may hold hints.
+    """
+    members = view.placement.members
+    return view.placement.replica_nodes.union(node for node in members if not view.is_removed(node))
+
+
+def _steps_for(page: DumpPage) -> int:
+    return len(page.keys) * _KEY_STEPS + sum(map(len, page.states)) // BYTES_PER_STEP
 
 
 def _held(reports: Mapping[NodeId, Hints | None]) -> set[tuple[NodeId, NodeId]]:

@@ -84,6 +84,12 @@ def consistent_types_of(header: DumpHeader) -> list[bytes]:
     ]
 
 
+def transactional_types_of(header: DumpHeader) -> list[bytes]:
+    """The names of the bucket types in a dump whose keys a transaction can write."""
+    has_redis = any(entry.bucket_type == REDIS_TYPE for entry in header.buckets)
+    return [REDIS_TYPE] * has_redis + consistent_types_of(header)
+
+
 def without_dormant_properties(header: DumpHeader) -> tuple[DumpHeader, list[str]]:
     """Remove the properties that the dumped cluster ignored, but that would now delete data.
 

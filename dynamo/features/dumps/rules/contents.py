@@ -1,9 +1,12 @@
 """The MessagePack records of a dump, and the requests of `dynamo dump` and `dynamo restore`."""
 
+from collections.abc import Sequence
+from itertools import compress
 from typing import Annotated, Final, TypeVar
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType, field
+from msgspec.structs import replace
 
 from dynamo.core.chunks.chunk import ChunkId
 from dynamo.core.cluster.ring import PARTITIONS_MAX
@@ -15,6 +18,7 @@ from dynamo.core.ids import (
     check_encoded_key,
     encode_bucket,
     type_prefix,
+    without_generation_tag,
 )
 from dynamo.errors import BadRequest, CodecError
 
@@ -166,12 +170,14 @@ class DumpCursor(Struct, frozen=True):
     Attributes:
         open: the next key, if it is a large collection of which a part is dumped.
         restarts: how often the dump of the next key has started over.
+        is_deferred: the page belongs to a second pass, which cannot be resumed in the middle.
     """
 
     partition: Annotated[int, Meta(ge=0, le=PARTITIONS_MAX)] = 0
     after: bytes = b""
     open: PartlyDumpedKey | None = None
     restarts: Annotated[int, Meta(ge=0, le=255)] = 0
+    is_deferred: bool | UnsetType = UNSET
 
     def page_of_partly_dumped_key(self) -> "DumpPage | None":
         """A page with only the state of the partly dumped collection; None if there is none."""
@@ -188,10 +194,12 @@ class DumpGaps(Struct, frozen=True):
     Attributes:
         nodes: the nodes that were down, damaged or out of date.
         buckets: the types and buckets whose write quorum those nodes could have met alone.
+        may_split_transactions: it may hold only some of a transaction's writes.
     """
 
     nodes: tuple[NodeId, ...] = ()
     buckets: tuple[Bucket, ...] = ()
+    may_split_transactions: bool = False
 
     def union(self, other: "DumpGaps | UnsetType") -> "DumpGaps":
         """The nodes and buckets of both, sorted."""
@@ -199,7 +207,8 @@ class DumpGaps(Struct, frozen=True):
             return self
         nodes = sorted({*self.nodes, *other.nodes})
         buckets = sorted({*self.buckets, *other.buckets})
-        return DumpGaps(tuple(nodes), tuple(buckets))
+        may_split = self.may_split_transactions or other.may_split_transactions
+        return DumpGaps(tuple(nodes), tuple(buckets), may_split)
 
 
 class DumpPage(Struct, frozen=True):
@@ -212,6 +221,8 @@ class DumpPage(Struct, frozen=True):
         omitted: the keys that `dynamo dump` left out because they failed verification. Nodes never
             send this field. `may_lack` is set with it.
         gaps: set if the page was read without some nodes.
+        locked: for a tracked request, the keys that a transaction has locked. It is not stored.
+        has_transactions: on the last page, as in `DumpStart`. It is not stored.
     """
 
     keys: _Column
@@ -221,10 +232,22 @@ class DumpPage(Struct, frozen=True):
     pieces: _Pieces = field(default_factory=list)
     omitted: _Column | UnsetType = UNSET
     gaps: DumpGaps | UnsetType = UNSET
+    locked: list[bytes] | UnsetType = UNSET
+    has_transactions: bool | UnsetType = UNSET
 
     def __post_init__(self) -> None:
         if len(self.keys) != len(self.states):
             raise ValueError("a page must contain one state per key")
+
+    def only_keys(self, kept: Sequence[bool]) -> "DumpPage":
+        """This page with those keys and states for which `kept` is true."""
+        keys, states = compress(self.keys, kept), compress(self.states, kept)
+        return replace(self, keys=list(keys), states=list(states))
+
+    def without_generations(self) -> "DumpPage":
+        """This page with plain encoded keys, so that it can be restored into any generation."""
+        pieces = [replace(piece, key=without_generation_tag(piece.key)) for piece in self.pieces]
+        return replace(self, keys=list(map(without_generation_tag, self.keys)), pieces=pieces)
 
     def concatenate(self, more: "DumpPage") -> "DumpPage":
         """This page and the next as one."""
@@ -240,10 +263,13 @@ class DumpStart(Struct, frozen=True):
 
     Attributes:
         behind: the nodes that did not answer, or that have yet to receive hinted writes.
+        has_transactions: a transaction may have committed on the selected keys at some time. A node
+            of 0.15.0 does not tell.
     """
 
     header: DumpHeader
     behind: list[NodeId]
+    has_transactions: bool | None = None
 
 
 class DumpPageRequest(Struct, frozen=True, kw_only=True):
@@ -255,6 +281,7 @@ class DumpPageRequest(Struct, frozen=True, kw_only=True):
         best_effort: dump what can be reached, even if acknowledged writes may be missing.
         format: the dump format.
         strict: fail if a write that met its bucket's quorum may be missing, even with W=1.
+        is_tracked: report locked keys, and leave the generations in the keys.
     """
 
     origin: DumpOrigin
@@ -265,6 +292,7 @@ class DumpPageRequest(Struct, frozen=True, kw_only=True):
     best_effort: bool = False
     format: int = 1
     strict: bool = True
+    is_tracked: bool = False
 
 
 class RestorePreparation(Struct, frozen=True):

@@ -135,8 +135,9 @@ class ChangeReporter(Part):
             if interest not in self._watchers.by_interest:
                 self._watchers.add(interest, {})
             self._watchers.by_interest[interest][session] = None
-            self._objects.on_stored = self._on_stored
-            self._hints.on_stored = self._on_hint_stored
+            if self._on_stored not in self._objects.on_stored:
+                self._objects.on_stored.append(self._on_stored)
+                self._hints.on_stored = self._on_hint_stored
             if interest.is_range and not self._hints.is_empty:
                 self._hint_search.request(interest)
 
@@ -149,8 +150,9 @@ class ChangeReporter(Part):
             if not sessions:
                 self._watchers.remove(interest)
                 self._hint_search.discard(interest)
-        if not self._watchers.by_interest:
-            self._objects.on_stored = self._hints.on_stored = None
+        if not self._watchers.by_interest and self._on_stored in self._objects.on_stored:
+            self._objects.on_stored.remove(self._on_stored)
+            self._hints.on_stored = None
 
     def _expire_later(self, session: _Session) -> None:
         session.set_timer(self._loop.call_later(SESSION_S, self._end, session))

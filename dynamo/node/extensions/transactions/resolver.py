@@ -6,7 +6,7 @@ listings converge without any reader.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import compress, filterfalse
 from typing import Final
@@ -168,15 +168,20 @@ class LockResolver(Part):
     def _local_slots(self) -> list[bytes]:
         """The encoded slots on this node's disk, of which it is the first reachable primary."""
         view = self._view
-        engine = self._stores.engine
-        ranges = self._slot_ranges
-        keys = [
-            storage_key[PARTITION_BYTES:]
-            for bounds in compress(ranges, engine.may_hold(Table.OBJECTS, ranges))
-            for storage_key in engine.keys(Table.OBJECTS, *bounds, _SLOTS_PER_PARTITION_MAX)
-        ]
+        keys = self._stored_slots()
         reachable = partial(filter, view.reachable.__contains__)
         return [key for key in keys if next(reachable(view.primaries(key)), None) == view.me]
+
+    def stores_any_slot(self) -> bool:
+        """Whether this node's disk has a slot. Since slots are never deleted, that is permanent."""
+        return any(self._stored_slots())
+
+    def _stored_slots(self) -> Iterator[bytes]:
+        engine = self._stores.engine
+        ranges = self._slot_ranges
+        for bounds in compress(ranges, engine.may_hold(Table.OBJECTS, ranges)):
+            for storage_key in engine.keys(Table.OBJECTS, *bounds, _SLOTS_PER_PARTITION_MAX):
+                yield storage_key[PARTITION_BYTES:]
 
     async def _finish(self, slot: Key, attempt_id: int) -> None:
         """Apply a slot's record to all its keys, and only then empty the slot (rule 6)."""

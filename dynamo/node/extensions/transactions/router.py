@@ -21,6 +21,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.transactions.attempt import Outcomes, Transaction
 from dynamo.node.extensions.transactions.batches import COMBINED_BYTES_MAX, require_small_results
 from dynamo.node.extensions.transactions.driver import TransactionDriver
+from dynamo.node.extensions.transactions.hold import TransactionHold
 from dynamo.node.extensions.transactions.liveness import Liveness
 from dynamo.node.extensions.transactions.queue import TransactionQueue
 from dynamo.node.membership.cluster_view import ClusterView
@@ -46,6 +47,7 @@ class TransactionRouter(Part):
         driver: TransactionDriver,
         queue: TransactionQueue,
     ) -> None:
+        self.hold = TransactionHold(ctx.clock_s)
         self._ctx = ctx
         self._view = view
         self._send = send
@@ -59,7 +61,12 @@ class TransactionRouter(Part):
 
     async def run(self, transaction: Transaction, timeout_s: float) -> Outcomes | None:
         """Run a transaction, as `TransactionQueue.run` does."""
-        deadline_s = self._ctx.clock_s() + timeout_s
+        now_s = self._ctx.clock_s()
+        deadline_s = now_s + timeout_s
+        is_held = now_s < self.hold.until_s and transaction.on_key_failed is None
+        if is_held and transaction.written_keys():
+            await self.hold.wait(timeout_s)
+            timeout_s = deadline_s - self._ctx.clock_s()
         view = self._view
         contended = self._driver.recently_contended(transaction.operations)
         may_forward = contended and view.level >= LOCKED_WRITES_LEVEL

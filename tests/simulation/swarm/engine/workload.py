@@ -83,6 +83,9 @@ class Workload(Part):
     async def finish_round(self):
         """Check the round. Its faults have ended, but hints may be pending."""
 
+    def check_dumped(self, states):
+        """Check a dump that has just ended, given the state of each `Key` in it."""
+
     async def before_restore(self, node):
         """Send requests that change nothing to a new cluster, which is about to get a dump."""
 

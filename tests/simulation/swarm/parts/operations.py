@@ -11,9 +11,11 @@ from dataclasses import dataclass
 from chaos.simulation.process import ProcessDied
 from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.ids import Bucket
+from dynamo.errors import NotReady
 from dynamo.features.dumps.rules import contents
 from tests.simulation.support.checks import Outcome
-from tests.simulation.swarm.engine.part import Part
+from tests.simulation.support.restoring import fetch_dump, states_in
+from tests.simulation.swarm.engine.part import OneOf, Part
 from tests.simulation.swarm.engine.ports import ask_http
 from tests.simulation.swarm.engine.site import path_of
 
@@ -183,38 +185,49 @@ class Dump:
 
 
 class DumpAndRestore(Operation):
-    """Takes a dump. In the end, it is restored into a new cluster, which each workload checks."""
+    """Takes dumps. The last one is restored into a new cluster. Each workload checks both.
+
+    Attributes:
+        pause_s: the longest pause before a request, which stands for a large dump or a slow link.
+    """
 
     name = "dump"
     weight = 2
+    dump_count = 1
+    pause_s = OneOf(0, 0, 0.05, 0.5)
     _dump = None
 
     async def act(self):
+        return any([await self._take_dump() for _ in range(self.dump_count)])
+
+    async def _take_dump(self):
         began_s = self.site.now_s()
-        node = self.rng.choice(self.site.entry_nodes)
-        everything = contents.KeySelection()
-        start = await self._post(node, "/admin/dump", everything, contents.DumpStart)
-        if start is None:
+        try:
+            header, pages = await fetch_dump(self)
+        except NotReady as error:
+            self.site.note(f"the dump has failed: {error}")
             return False
-        dump = Dump(began_s, start.header, [])
-        cursor = contents.DumpCursor()
-        while cursor.partition < start.header.partitions:
-            request = contents.DumpPageRequest(
-                origin=start.header.origin,
-                selection=everything,
-                bucket_types=[entry.bucket_type for entry in start.header.buckets],
-                behind=start.behind,
-                cursor=cursor,
-                format=start.header.format,
-            )
-            page = await self._post(node, "/admin/dump/pages", request, contents.DumpPage)
-            if page is None:
-                return False
-            dump.pages.append(page)
-            cursor = page.cursor
-        dump.ended_s = self.site.now_s()
-        self._dump = dump
+        self._dump = Dump(began_s, header, pages, self.site.now_s())
+        self.count("dumps")
+        states = states_in((header, pages))
+        for workload in self.site.workloads:
+            workload.check_dumped(states)
         return True
+
+    async def post(self, path, request, shape):
+        """Each request goes to another node, as it may through a load balancer."""
+        await asyncio.sleep(self.rng.uniform(0, self.pause_s))
+        node = self.rng.choice(self.site.entry_nodes)
+        if (answer := await self._post(node, path, request, shape)) is None:
+            raise NotReady(f"{path} has failed")
+        return answer
+
+    async def retry(self, attempt, _retry_s):
+        for failures in range(3):
+            with suppress(NotReady):
+                return await attempt(failures > 0)
+            await asyncio.sleep(0.2)
+        return await attempt(True)
 
     async def check(self):
         if (dump := self._dump) is None:

@@ -1,0 +1,40 @@
+"""Delays new transactions briefly, so that a dump can catch up with those that have committed."""
+
+import asyncio
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+HOLD_S_MAX: Final = 1.0
+HOLD_GAP_S: Final = 2.0
+"""The least time between the end of a hold and the beginning of the next."""
+
+_TIMEOUT_SHARE_MAX: Final = 0.25
+
+
+class TransactionHold:
+    """A node's hold. It ends by itself, whatever happens to the dump."""
+
+    def __init__(self, clock_s: Callable[[], float]) -> None:
+        self.until_s = -math.inf
+        self._clock_s = clock_s
+        self._ended = asyncio.Event()
+
+    def begin(self) -> None:
+        """Begin a hold, unless one is in force or has ended recently."""
+        if self._clock_s() >= self.until_s + HOLD_GAP_S:
+            self.until_s = self._clock_s() + HOLD_S_MAX
+            self._ended = asyncio.Event()
+
+    def end(self) -> None:
+        """End the hold, if one is in force."""
+        self.until_s = min(self.until_s, self._clock_s())
+        self._ended.set()
+
+    async def wait(self, timeout_s: float) -> None:
+        """Wait for the end of the hold, but leave a transaction most of its timeout."""
+        with suppress(TimeoutError):
+            wait_s = min(self.until_s - self._clock_s(), _TIMEOUT_SHARE_MAX * timeout_s)
+            async with asyncio.timeout(wait_s):
+                await self._ended.wait()
