@@ -35,7 +35,7 @@ class TrackLocks(Request[TrackedLocks]):
     Attributes:
         prefix: with `is_first`, the encoded prefix of the keys to record.
         confirmed: the `sequence` of the last reply that the dump has received.
-        holds: delay new transactions. Without it, an earlier hold ends.
+        holds: delay new transactions. Without it, an earlier hold of this session ends.
     """
 
     session: int

@@ -114,6 +114,17 @@ def test_dump_balances_and_delays_transactions_for_at_most_a_second(down):
         assert not is_observed(world)
 
 
+def test_concurrent_dumps_do_not_end_each_others_holds():
+    @story()
+    async def _(world, *_primaries):
+        async def dump_at(node):
+            return await take_dump(world, node, between=lambda: asyncio.sleep(0.2))
+
+        async with transfers(world, ["n1"]):
+            dumps = await asyncio.gather(*map(dump_at, world.names))
+        assert [sum(await restored_balances(world, dump)) for dump in dumps] == [0, 0, 0]
+
+
 def test_dump_balances_while_a_node_joins():
     @story()
     async def _(world, *_primaries):

@@ -122,6 +122,18 @@ async def test_dump_that_was_interrupted_while_writing_deferred_keys_is_resumed(
     assert await restored_values(DUMP.read_bytes()) == {2}
 
 
+async def test_repeated_restore_completes_the_transactions_of_an_interrupted_one():
+    async with bank() as source, bank(()) as target:
+        await source.add_one_to_all()
+        source.before_each_page(lambda _: source.add_one_to_all())
+        await source.run("dump", str(DUMP))
+        for end in range(-600, 0, 150):
+            assert (await target.run("restore", "-", input=DUMP.read_bytes()[:end])).exit_code == 1
+        assert (await target.run("restore", str(DUMP))).exit_code == 0
+        values = {(await target.accounts.get(name)).value for name in ACCOUNTS}
+        assert values == {(await source.accounts.get("a0")).value}
+
+
 async def test_dump_that_cannot_track_fails_unless_it_is_best_effort(monkeypatch):
     monkeypatch.setattr(lock_tracker, "SESSION_BYTES_MAX", 0)
     async with bank() as source:

@@ -85,9 +85,9 @@ class LockTracker(Part):
     def _track(self, request: TrackLocks) -> TrackedLocks:
         hold = self._node.transactions.hold
         if request.holds:
-            hold.begin()
+            hold.begin(request.session)
         else:
-            hold.end()
+            hold.end(request.session)
         if request.is_last:
             self._end(request.session)
         elif request.is_first:

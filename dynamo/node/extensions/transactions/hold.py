@@ -19,18 +19,21 @@ class TransactionHold:
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self.until_s = -math.inf
         self._clock_s = clock_s
+        self._owner = 0
         self._ended = asyncio.Event()
 
-    def begin(self) -> None:
+    def begin(self, owner: int) -> None:
         """Begin a hold, unless one is in force or has ended recently."""
         if self._clock_s() >= self.until_s + HOLD_GAP_S:
             self.until_s = self._clock_s() + HOLD_S_MAX
+            self._owner = owner
             self._ended = asyncio.Event()
 
-    def end(self) -> None:
-        """End the hold, if one is in force."""
-        self.until_s = min(self.until_s, self._clock_s())
-        self._ended.set()
+    def end(self, owner: int) -> None:
+        """End the hold, if `owner` has begun it."""
+        if owner == self._owner:
+            self.until_s = min(self.until_s, self._clock_s())
+            self._ended.set()
 
     async def wait(self, timeout_s: float) -> None:
         """Wait for the end of the hold, but leave a transaction most of its timeout."""
