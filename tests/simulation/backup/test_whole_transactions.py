@@ -3,13 +3,14 @@
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
-from itertools import count
+from itertools import count, permutations
 
 import pytest
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World
 from dynamo.core.cluster.levels import LEVEL_MIN
+from dynamo.features.dumps.commands import whole_transactions
 from dynamo.features.dumps.commands.whole_transactions import PartialTransactions
 from dynamo.features.dumps.messages import TrackLocks
 from dynamo.features.dumps.node import chunk_dumper, lock_tracker
@@ -235,6 +236,29 @@ def test_killed_dump_leaves_bounded_memory_and_no_lasting_hold(monkeypatch):
         await track(100)
         await asyncio.sleep(lock_tracker.LEASE_S + 1)
         assert not is_observed(world)
+
+
+def test_hold_does_not_delay_a_transaction_beyond_the_timeout_of_redis_clients():
+    @story()
+    async def _(world, *_primaries):
+        await pay_everyone(world)
+        for link in permutations(world.names, 2):
+            world.network.link(*link).base_s = 0.15
+        await asyncio.sleep(10)
+        world.node("n1").transactions.hold.begin(1)
+        began_s = world.loop.time()
+        assert (await redis(world, "n1", *transfer("a0", "a1")))[-1] == [-8, 2]
+        assert world.loop.time() - began_s < 5
+
+
+def test_states_that_outgrow_the_memory_for_rereads_are_spooled(monkeypatch):
+    monkeypatch.setattr(whole_transactions, "REREAD_BYTES_MAX", 100)
+
+    @story()
+    async def _(world, *_primaries):
+        async with transfers(world, ["n1"]):
+            dump = await take_dump(world, between=pause)
+        assert sum(await restored_balances(world, dump)) == 0
 
 
 def test_dump_at_level_14_fails_only_if_a_transaction_commits_meanwhile():

@@ -4,16 +4,21 @@ import asyncio
 import json
 import tempfile
 from contextlib import asynccontextmanager
+from io import BytesIO
 from itertools import count
 
 import pytest
 
+from dynamo import DELETE
 from dynamo.client.client import Client
 from dynamo.client.codecs import JSON
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.features.dumps.commands import dump_requests
 from dynamo.features.dumps.node import lock_tracker
+from dynamo.features.dumps.node.change_collector import ChangeCollector
 from dynamo.features.dumps.node.dump_reader import DumpReader
+from dynamo.features.dumps.rules.contents import DumpCursor
+from dynamo.features.dumps.rules.frames import FrameReader
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.extensions.transactions.attempt import TransactionAttempt
 from tests.unit.commands.test_dump import DUMP, NAMES, PARTIAL, served
@@ -30,12 +35,12 @@ def small_and_quick(monkeypatch, tmp_path):
 
 class Bank:
     def __init__(self, server, client):
-        self.run, self.node, self._client = server.run, server.node, client
+        self.run, self.node, self.client = server.run, server.node, client
         self.accounts = client.bucket("accounts", bucket_type="bank", codec=JSON)
 
     async def add_one_to_all(self):
         keys = [(self.accounts, name) for name in ACCOUNTS]
-        await self._client.update(keys, lambda *values: [(value or 0) + 1 for value in values])
+        await self.client.update(keys, lambda *values: [(value or 0) + 1 for value in values])
 
     def before_each_page(self, action):
         reader = self.node.installed[DumpReader]
@@ -111,6 +116,28 @@ async def test_resumed_dump_has_only_whole_transactions(failing_page, had_transa
     assert len(await restored_values(DUMP.read_bytes())) == 1
 
 
+async def test_first_pass_is_not_continued_by_the_previous_release(monkeypatch):
+    async def fail(request):
+        if request.cursor.partition >= 6:
+            raise NotReady("n2 is down")
+
+    async def unknown(*_arguments):
+        return None
+
+    async with bank() as source:
+        await source.add_one_to_all()
+        source.before_each_page(fail)
+        assert (await source.run("dump", "--retry", "0", str(DUMP))).exit_code == 1
+        assert (
+            next(FrameReader(BytesIO(PARTIAL.read_bytes()).read).read_pages()).cursor
+            == DumpCursor()
+        )
+        source.before_each_page(unknown)
+        monkeypatch.setattr(ChangeCollector, "may_have_transactions", unknown)
+        assert "0.15.0" in (await source.run("dump", "--resume", str(DUMP))).stderr
+    assert await restored_values(DUMP.read_bytes()) == {1}
+
+
 async def test_dump_that_was_interrupted_while_writing_deferred_keys_is_resumed():
     async with bank() as source:
         await source.add_one_to_all()
@@ -120,6 +147,22 @@ async def test_dump_that_was_interrupted_while_writing_deferred_keys_is_resumed(
         result = await source.run("dump", "--resume", str(DUMP))
     assert (result.exit_code, result.stderr) == (0, "")
     assert await restored_values(DUMP.read_bytes()) == {2}
+
+
+async def test_transaction_into_a_new_type_restarts_the_dump():
+    async def archive(_request):
+        if next(pages) == 2:
+            await source.client.ensure_bucket_type("archive", {"consistent": True})
+            archived = source.client.bucket("accounts", bucket_type="archive", codec=JSON)
+            keys = [(source.accounts, "a0"), (archived, "a0")]
+            await source.client.update(keys, lambda value, _: (DELETE, value))
+
+    pages = count(1)
+    async with bank() as source:
+        await source.add_one_to_all()
+        source.before_each_page(archive)
+        result = await source.run("dump", str(DUMP))
+    assert f"dumped {len(NAMES) + len(ACCOUNTS)} keys" in result.stdout
 
 
 async def test_repeated_restore_completes_the_transactions_of_an_interrupted_one():

@@ -42,6 +42,7 @@ from dynamo.features.dumps.commands.dump_requests import (
 )
 from dynamo.features.dumps.commands.page_source import PageSource
 from dynamo.features.dumps.commands.page_spool import open_spool
+from dynamo.features.dumps.commands.whole_transactions import DumpMustRestart
 from dynamo.features.dumps.rules.bucket_entries import transactional_types_of
 from dynamo.features.dumps.rules.contents import (
     DumpCursor,
@@ -87,6 +88,7 @@ class _DumpProgress:
     omitted_keys: int = 0
     may_lack: bool = False
     gaps: DumpGaps = field(default_factory=DumpGaps)
+    is_first_pass: bool = False
     has_transactional_keys: bool = False
     has_stale_end: bool = False  # truncate first: an earlier run may have left trailing bytes
 
@@ -97,7 +99,8 @@ class _DumpProgress:
             setattr(self, one.name, getattr(empty, one.name))
 
     def count(self, page: DumpPage) -> None:
-        self.cursor = page.cursor
+        self.cursor = page.position
+        self.is_first_pass = bool(page.first_pass)
         self.keys += len(page.keys)
         self.omitted_keys += len(page.omitted or ())
         self.may_lack |= page.may_lack and not page.omitted
@@ -197,10 +200,10 @@ def dump(
     def write(out: BinaryIO) -> None:
         try:
             asyncio.run(_dump(urls, selection, out, written, options))
-        except TransactionsBegan:
+        except DumpMustRestart as error:
             if not is_file:
                 raise
-            ProgressLine.print_message("transactions may have changed dumped keys; starting again")
+            ProgressLine.print_message(f"{error.reason}; starting again")
             out.seek(0)
             written.reset()
             asyncio.run(_dump(urls, selection, out, written, options))
@@ -317,6 +320,8 @@ async def _dump(
             _check_resumable(written, start, strict=how.strict)
             if start.has_transactions and written.has_transactional_keys:
                 raise TransactionsBegan
+            if start.has_transactions is None and written.is_first_pass:
+                raise DumpMustRestart("a node of 0.15.0 cannot track transactions")
             start = replace(start, header=written.header)
         header = start.header
         if written.has_stale_end:
@@ -377,5 +382,4 @@ def _defers_transactional_types(start: DumpStart, written: _DumpProgress) -> boo
             " to choose an upgraded node"
         )
         return False
-    # The pages of a resumed dump may have skipped those types.
-    return start.has_transactions or written.cursor != DumpCursor()
+    return start.has_transactions or written.is_first_pass

@@ -11,10 +11,13 @@ from typing import Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from dynamo.errors import NotReady
 from dynamo.features.dumps.commands.page_source import PageSource
 from dynamo.features.dumps.commands.page_spool import PageSpool
-from dynamo.features.dumps.commands.whole_transactions import PartialTransactions, TrackedPass
+from dynamo.features.dumps.commands.whole_transactions import (
+    DumpMustRestart,
+    PartialTransactions,
+    TrackedPass,
+)
 from dynamo.features.dumps.rules.bucket_entries import transactional_types_of
 from dynamo.features.dumps.rules.contents import DumpCursor, DumpGaps, DumpPage
 
@@ -23,14 +26,11 @@ PASSES_MAX: Final = 3
 _MAY_SPLIT: Final = DumpGaps(may_split_transactions=True)
 
 
-class TransactionsBegan(NotReady):
-    """Keys were written to the dump as they were read, and the first transaction may have run."""
+class TransactionsBegan(DumpMustRestart):
+    """Keys were written to the dump as they were read, and a transaction may have changed them."""
 
     def __init__(self) -> None:
-        super().__init__(
-            "the cluster's first transaction may have run during the dump, so the dump could hold"
-            " only a part of it; run the command again"
-        )
+        super().__init__("transactions may have changed keys that were already dumped")
 
 
 async def fetch_pages(
@@ -44,7 +44,7 @@ async def fetch_pages(
     """Yield the pages after `cursor`. With `defers`, earlier pages have no transactional keys.
 
     Raises:
-        TransactionsBegan: the dump must start again.
+        DumpMustRestart: the pages so far are of no use.
         PartialTransactions: it could hold part of a transaction, and is not `best_effort`.
     """
     header = source.header
@@ -61,8 +61,10 @@ async def fetch_pages(
     deferred = DumpCursor(header.partitions - 1, is_deferred=True)
     if others := [name for name in source.request.bucket_types if name not in deferred_types]:
         async for page in source.read_pages(replace(source.request, bucket_types=others), cursor):
-            is_last = page.cursor.partition == header.partitions
-            yield _as_stored(page, cursor=deferred if is_last else page.cursor)
+            if page.cursor.partition < header.partitions:
+                yield _as_stored(page, cursor=DumpCursor(), first_pass=page.cursor)
+            else:
+                yield _as_stored(page, cursor=deferred)
     for passes in range(1, PASSES_MAX + 1):
         with new_spool() as spool:
             tracked = TrackedPass(source, deferred_types, spool)

@@ -240,7 +240,7 @@ def _verify_dump(reader: FrameReader, wanted: KeyFilter) -> tuple[str, int, set[
             buckets |= buckets_of(selected)
         gaps = gaps.union(page.gaps)
         may_lack |= page.may_lack
-        progress.update(page.cursor.partition, keys)
+        progress.update(page.position.partition, keys)
     print_gaps(gaps)
     wanted.require_matches()
     if not keys:

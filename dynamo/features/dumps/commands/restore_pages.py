@@ -134,7 +134,7 @@ class RestoreRun:
                 await self._send_page(client, request, page, states)
                 self.gaps = self.gaps.union(page.gaps)
                 self.may_lack |= page.may_lack
-                progress.update(page.cursor.partition, self.report.counts.total())
+                progress.update(page.position.partition, self.report.counts.total())
             self.keys.require_matches()
             if not self.keys.names:
                 ending = replace(request, completes=narrowest)

@@ -32,6 +32,7 @@ from dynamo.features.dumps.commands.page_source import PageSource
 from dynamo.features.dumps.commands.page_spool import PageSpool
 from dynamo.features.dumps.rules.contents import DumpCursor, DumpPage, KeySelection, PartlyDumpedKey
 from dynamo.features.dumps.rules.tracking import ChangesRequest, TrackingState
+from dynamo.node.extensions.coverage.bulk_replica_client import PAGE_BYTES
 from dynamo.node.extensions.transactions.hold import HOLD_GAP_S, HOLD_S_MAX
 
 CATCH_UP_S_MIN: Final = 20.0
@@ -39,6 +40,9 @@ CATCH_UP_S_MIN: Final = 20.0
 
 COLLECT_EVERY_S: Final = 1.0
 REREAD_KEYS: Final = 500
+
+REREAD_BYTES_MAX: Final = 2**27
+"""Reread states stay in memory up to this size, so that a busy key does not fill the spool."""
 
 _LOCK_PAUSE_S: Final = 0.01
 _ROUND_PAUSE_S: Final = 0.25
@@ -55,6 +59,14 @@ class PartialTransactions(NotReady):
         )
         self.reason = reason
         self.may_be_repeated = may_be_repeated
+
+
+class DumpMustRestart(NotReady):
+    """What has been written of the dump could hold part of a transaction."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"{reason}, so the dump could hold part of one; run the command again")
+        self.reason = reason
 
 
 class TrackedPass:
@@ -81,6 +93,8 @@ class TrackedPass:
         self._stale: set[bytes] = set()
         self._read_number = 0
         self._last_reads: dict[bytes, int] = {}  # for the keys that were read more than once
+        self._rereads: dict[bytes, bytes] = {}  # states that are not spooled yet; b"" if absent
+        self._reread_bytes = 0
         self._without_chunks: dict[bytes, PartlyDumpedKey] = {}
         self._generations: dict[bytes, tuple[int, int]] = {}  # of the flushed buckets
 
@@ -93,6 +107,7 @@ class TrackedPass:
                 if self._clock_s() >= self._collected_s + COLLECT_EVERY_S:
                     await self._collect()
             await self._catch_up()
+            self._spool_rereads()
         finally:
             with suppress(DynamoError, TimeoutError):  # the sessions also expire
                 async with asyncio.timeout(_END_S_MAX):
@@ -153,17 +168,38 @@ class TrackedPass:
             read = [key for key in asked if key <= page.cursor.after]
             del unread[-len(read) :]
             self._stale.difference_update(read)
-            self._read_number += 1
-            self._add(page)
+            self._add(page.only_keys([]))
             states = dict(zip(page.keys, page.states, strict=True))
             for key in read:
-                if roots := key in states and root_chunk_ids_in_encoded(states[key]):
-                    self._without_chunks[key] = PartlyDumpedKey(key, states[key], roots)
+                state = states.get(key, b"")
+                self._reread_bytes -= len(self._rereads.pop(key, b""))
+                self._without_chunks.pop(key, None)
+                if roots := state and root_chunk_ids_in_encoded(state):
+                    self._without_chunks[key] = PartlyDumpedKey(key, state, roots)
                 else:
-                    self._without_chunks.pop(key, None)
-                    self._last_reads[key] = self._read_number
+                    self._rereads[key] = state
+                    self._reread_bytes += len(state)
+            if self._reread_bytes > REREAD_BYTES_MAX:
+                self._spool_rereads()
             if self._clock_s() >= max(self._collected_s + COLLECT_EVERY_S, held_until_s):
                 await self._collect()
+
+    def _spool_rereads(self) -> None:
+        self._read_number += 1
+        self._last_reads |= dict.fromkeys(self._rereads, self._read_number)
+        page = DumpPage([], [], DumpCursor())
+        size_bytes = 0
+        for key in filter(self._rereads.get, self._rereads):
+            page.keys.append(key)
+            page.states.append(self._rereads[key])
+            size_bytes += len(self._rereads[key])
+            if len(page.keys) >= REREAD_KEYS or size_bytes >= PAGE_BYTES:
+                self._add(page)
+                page = DumpPage([], [], DumpCursor())
+                size_bytes = 0
+        self._add(page)
+        self._rereads.clear()
+        self._reread_bytes = 0
 
     async def _fetch_chunks(self) -> bool:
         """Add the large collections that were read again. Returns False if one has changed."""
@@ -200,6 +236,12 @@ class TrackedPass:
         self._stale.update(key for key in found.keys if key.startswith(self._prefixes))
         for bucket, era, number in found.flushed:
             self._generations[bucket] = max(self._generations.get(bucket, (0, 0)), (era, number))
+        has_other_keys = not all(key.startswith(self._prefixes) for key in found.keys)
+        if (found.has_new_types or has_other_keys) and is_needed:
+            reason = "transactions may have used a bucket type that is newer than the dump"
+            if not self._request.best_effort:
+                raise DumpMustRestart(reason)
+            self.problem = self.problem or reason
         if found.problem and is_needed:
             self._give_up(found.problem, may_be_repeated=True)
 
@@ -209,6 +251,9 @@ class TrackedPass:
             origin=request.origin,
             selection=request.selection,
             state=self._state,
+            bucket_types=None
+            if self._source.header.selection.bucket_type
+            else request.bucket_types,
             best_effort=request.best_effort,
             **options,
         )

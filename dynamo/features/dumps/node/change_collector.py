@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.levels import LOCKED_WRITES_LEVEL
-from dynamo.core.ids import NodeId
+from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorums.quorum import majority
 from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import NotReady
@@ -71,7 +71,9 @@ class ChangeCollector:
         lost_problem = self._absence_problem(request.selection, lost, state.gaps)
         if silent_problem and not (request.best_effort or (lost_problem and state.session)):
             raise NotReady(silent_problem)
-        return replace(found, problem=found.problem or silent_problem)
+        types = {name.bucket_type for name in self._majorities(KeySelection())}
+        has_new_types = bool(request.bucket_types and types.difference(request.bucket_types))
+        return replace(found, problem=found.problem or silent_problem, has_new_types=has_new_types)
 
     async def _ask_trackers(self, request: ChangesRequest) -> tuple[LockedKeys, set[NodeId]]:
         """Returns what they have recorded, and the nodes that have recorded everything."""
@@ -117,14 +119,15 @@ class ChangeCollector:
             )
         return LockedKeys(state, problem=problem), present.intersection(state.confirmed)
 
-    def _majorities(self, selection: KeySelection) -> list[int]:
+    def _majorities(self, selection: KeySelection) -> dict[Bucket, int]:
         """The majority of each selected type and bucket that supports transactions."""
         buckets = selected_bucket_properties(self._view.properties, selection)
-        return [
-            1 if self._view.replica_count_overrides.is_changing else majority(properties.n_val)
+        is_changing = self._view.replica_count_overrides.is_changing
+        return {
+            name: 1 if is_changing else majority(properties.n_val)
             for name, properties in buckets.items()
             if name.bucket_type == REDIS_TYPE or properties.consistent
-        ]
+        }
 
     def _absence_problem(
         self, selection: KeySelection, absent: Set[NodeId], gaps: Iterable[Iterable[NodeId]] = ()
@@ -132,7 +135,7 @@ class ChangeCollector:
         """Why the absent nodes and those of one of the `gaps` could hide a lock; "" if not."""
         copies_among = self._view.placement.largest_quorum_among
         worst = max(({*absent, *gap} for gap in gaps), key=copies_among, default=absent)
-        if not worst or copies_among(worst) < min(self._majorities(selection), default=1):
+        if not worst or copies_among(worst) < min(self._majorities(selection).values(), default=1):
             return ""
         return (
             f"{subject_and_verb(worst, 'was', 'were')} down, restarted or new during the dump, so"

@@ -221,6 +221,8 @@ class DumpPage(Struct, frozen=True):
         omitted: the keys that `dynamo dump` left out because they failed verification. Nodes never
             send this field. `may_lack` is set with it.
         gaps: set if the page was read without some nodes.
+        first_pass: the position of a pass that skips some types. `cursor` is then the start, so
+            that 0.15.0 would resume with all types.
         locked: for a tracked request, the keys that a transaction has locked. It is not stored.
         has_transactions: on the last page, as in `DumpStart`. It is not stored.
     """
@@ -232,12 +234,18 @@ class DumpPage(Struct, frozen=True):
     pieces: _Pieces = field(default_factory=list)
     omitted: _Column | UnsetType = UNSET
     gaps: DumpGaps | UnsetType = UNSET
+    first_pass: DumpCursor | UnsetType = UNSET
     locked: list[bytes] | UnsetType = UNSET
     has_transactions: bool | UnsetType = UNSET
 
     def __post_init__(self) -> None:
         if len(self.keys) != len(self.states):
             raise ValueError("a page must contain one state per key")
+
+    @property
+    def position(self) -> DumpCursor:
+        """How far the pass that has read this page has come."""
+        return self.first_pass or self.cursor
 
     def only_keys(self, kept: Sequence[bool]) -> "DumpPage":
         """This page with those keys and states for which `kept` is true."""

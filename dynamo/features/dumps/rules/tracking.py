@@ -37,6 +37,7 @@ class ChangesRequest(Struct, frozen=True, kw_only=True):
     """Asks for the selected keys that transactions have locked since the previous request.
 
     Attributes:
+        bucket_types: if the dump has all types, those among them that support transactions.
         verifies: the answer must be complete, since the dump ends if it has no keys.
         holds: nodes should delay new transactions.
         is_last: end the tracking.
@@ -46,6 +47,7 @@ class ChangesRequest(Struct, frozen=True, kw_only=True):
     origin: DumpOrigin
     selection: KeySelection
     state: TrackingState
+    bucket_types: list[bytes] | None = None
     verifies: bool = False
     holds: bool = False
     is_last: bool = False
@@ -59,12 +61,14 @@ class LockedKeys(Struct, frozen=True):
         keys: encoded, with their generations. If there are many, later responses have the rest.
         flushed: the bucket, era and number of each generation that began during the tracking.
         problem: why this tracking cannot prove that the dump holds only whole transactions.
+        has_new_types: other types than those in the request support transactions now.
     """
 
     state: TrackingState
     keys: list[bytes] = field(default_factory=list)
     flushed: list[tuple[bytes, int, int]] = field(default_factory=list)
     problem: str = ""
+    has_new_types: bool = False
 
 
 class RereadRequest(Struct, frozen=True):

@@ -6,11 +6,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from dynamo.node.extensions.transactions.attempt import Transaction
+
 HOLD_S_MAX: Final = 1.0
 HOLD_GAP_S: Final = 2.0
 """The least time between the end of a hold and the beginning of the next."""
 
 _TIMEOUT_SHARE_MAX: Final = 0.25
+
+_TRANSIT_S_MAX: Final = 0.6
+"""On slower links, a transaction outlasts any hold, and its client has no time to spare."""
 
 
 class TransactionHold:
@@ -35,9 +40,15 @@ class TransactionHold:
             self.until_s = min(self.until_s, self._clock_s())
             self._ended.set()
 
-    async def wait(self, timeout_s: float) -> None:
-        """Wait for the end of the hold, but leave a transaction most of its timeout."""
+    async def delay(self, transaction: Transaction, timeout_s: float, transit_s: float) -> float:
+        """Let an atomic write wait for the end of the hold, and return its remaining timeout."""
+        is_atomic_write = transaction.on_key_failed is None and transaction.written_keys()
+        if not is_atomic_write or transit_s > _TRANSIT_S_MAX:
+            return timeout_s
+        began_s = self._clock_s()
         with suppress(TimeoutError):
-            wait_s = min(self.until_s - self._clock_s(), _TIMEOUT_SHARE_MAX * timeout_s)
-            async with asyncio.timeout(wait_s):
+            async with asyncio.timeout(min(self.until_s - began_s, _TIMEOUT_SHARE_MAX * timeout_s)):
                 await self._ended.wait()
+        if transaction.overtime_s_max:  # its client has set no deadline
+            return timeout_s
+        return timeout_s - (self._clock_s() - began_s)

@@ -62,11 +62,10 @@ class TransactionRouter(Part):
     async def run(self, transaction: Transaction, timeout_s: float) -> Outcomes | None:
         """Run a transaction, as `TransactionQueue.run` does."""
         now_s = self._ctx.clock_s()
+        if now_s < self.hold.until_s:
+            timeout_s = await self.hold.delay(transaction, timeout_s, self._liveness.transit_s())
+            now_s = self._ctx.clock_s()
         deadline_s = now_s + timeout_s
-        is_held = now_s < self.hold.until_s and transaction.on_key_failed is None
-        if is_held and transaction.written_keys():
-            await self.hold.wait(timeout_s)
-            timeout_s = deadline_s - self._ctx.clock_s()
         view = self._view
         contended = self._driver.recently_contended(transaction.operations)
         may_forward = contended and view.level >= LOCKED_WRITES_LEVEL
