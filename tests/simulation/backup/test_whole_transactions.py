@@ -212,6 +212,24 @@ def test_restart_of_two_nodes_repeats_the_pass_or_fails_the_dump(restarts):
         assert pages[-1].gaps.may_split_transactions
 
 
+def test_pass_is_repeated_if_one_node_has_restarted_and_another_dies_at_its_end(monkeypatch):
+    catch_up = whole_transactions.TrackedPass._catch_up
+
+    @story()
+    async def _(world, *_primaries):
+        async def after_faults(tracked):
+            monkeypatch.setattr(whole_transactions.TrackedPass, "_catch_up", catch_up)
+            await world.stop("n2")
+            await world.start("n2")
+            await world.wait_until_healthy()
+            world.crash("n3")
+            await catch_up(tracked)
+
+        monkeypatch.setattr(whole_transactions.TrackedPass, "_catch_up", after_faults)
+        await pay_everyone(world)
+        assert await restored_balances(world, await take_dump(world)) == [-7] + [1] * 7
+
+
 def test_killed_dump_leaves_bounded_memory_and_no_lasting_hold(monkeypatch):
     monkeypatch.setattr(lock_tracker, "SESSION_BYTES_MAX", 2000)
 

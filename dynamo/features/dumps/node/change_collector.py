@@ -66,14 +66,15 @@ class ChangeCollector:
         if request.is_last or (state.session and not request.verifies):
             present = set(found.state.confirmed)  # a silent node keeps its keys for a later request
         known = possible_holders(self._view).union(found.state.confirmed, found.state.lost)
-        lost = known.difference(found.state.confirmed)
-        silent_problem = self._absence_problem(request.selection, known - present, state.gaps)
-        lost_problem = self._absence_problem(request.selection, lost, state.gaps)
-        if silent_problem and not (request.best_effort or (lost_problem and state.session)):
-            raise NotReady(silent_problem)
+        silent = (known.intersection(found.state.confirmed) if state.session else known) - present
+        if not request.best_effort and (why := self._absence_problem(request.selection, silent)):
+            raise NotReady(why)
+        problem = found.problem or self._absence_problem(
+            request.selection, known - present, state.gaps
+        )
         types = {name.bucket_type for name in self._majorities(KeySelection())}
         has_new_types = bool(request.bucket_types and types.difference(request.bucket_types))
-        return replace(found, problem=found.problem or silent_problem, has_new_types=has_new_types)
+        return replace(found, problem=problem, has_new_types=has_new_types)
 
     async def _ask_trackers(self, request: ChangesRequest) -> tuple[LockedKeys, set[NodeId]]:
         """Returns what they have recorded, and the nodes that have recorded everything."""
