@@ -39,8 +39,6 @@ from tests.simulation.swarm.cluster.plans import draw_for
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.keys.clients import KeyClients
 from tests.simulation.swarm.keys.plans import KeyPlan
-from tests.simulation.swarm.outages.fixed_plans import REGIONS
-from tests.simulation.swarm.outages.trial import run_plan
 
 pytestmark = pytest.mark.simulation
 
@@ -653,32 +651,19 @@ def amid_faults(seed):
     return trial.run_plan(seed, replace(plan, keys=keys, troubles=troubles))
 
 
-def across_regions(seed):
-    return run_plan(seed, replace(REGIONS, applications=["flushes"]))
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("world", [amid_faults, across_regions])
 @pytest.mark.parametrize("seed", range(4))
-def test_invariants_hold_in_swarm(world, seed):
-    result = world(seed)
+def test_invariants_hold_in_swarm(seed):
+    result = amid_faults(seed)
     assert not result.violations, f"{result.trace}\n{result}"
-    assert result.seen["ordering flush" if world is amid_faults else "flushes answered"]
+    assert result.seen["ordering flush"]
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(
-    ("bug", "world", "rules"),
-    [
-        (flush_bugs.any_nodes_will_do, amid_faults, {"fresh", "linearizable"}),
-        (flush_bugs.no_second_attempt, amid_faults, {"fresh", "linearizable"}),
-        (flush_bugs.regions_hear_later, across_regions, {"flushed", "kept"}),
-        (flush_bugs.never_sweeps, across_regions, {"swept"}),
-    ],
-)
-def test_swarm_detects_planted_bug(bug, world, rules):
+@pytest.mark.parametrize("bug", [flush_bugs.any_nodes_will_do, flush_bugs.no_second_attempt])
+def test_swarm_detects_planted_bug(bug):
     with bug():
-        assert any(one.rule in rules for seed in range(40) for one in world(seed).violations)
+        assert any(amid_faults(seed).broken_rules & {"fresh", "linearizable"} for seed in range(40))
 
 
 def test_rename_that_races_with_a_flush_takes_effect_before_or_after_it():

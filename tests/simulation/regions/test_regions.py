@@ -30,8 +30,8 @@ from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions.globe import CARTS, cart, link_of, on_globe, options_of, redis
 from tests.simulation.support.restoring import take_dump
 from tests.simulation.swarm import runner
-from tests.simulation.swarm.regions.channels import ChannelClients
-from tests.simulation.swarm.regions.clients import MARKER, RESIDENT
+from tests.simulation.swarm.regions.channels import MARKER, ChannelClients
+from tests.simulation.swarm.regions.clients import RESIDENT
 
 pytestmark = pytest.mark.simulation
 
@@ -406,9 +406,9 @@ def test_invalid_requests_are_rejected_without_effect():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(0, 24, 2))  # the swarm's odd seeds are long outages
+@pytest.mark.parametrize("seed", range(12))
 def test_invariants_hold_in_swarm(seed):
-    result = runner.run(seed, regions=True)
+    result = runner.run(seed, only="regions")
     assert not result.violations, f"{result.trace}\n{result}"
 
 

@@ -12,11 +12,16 @@ from tests.simulation.swarm.grace import profile as grace
 from tests.simulation.swarm.late import profile as late
 from tests.simulation.swarm.machines import profile as machines
 from tests.simulation.swarm.onset import profile as onset
+from tests.simulation.swarm.outages import profile as outages
+from tests.simulation.swarm.parts import operations
 from tests.simulation.swarm.parts.configurations import CONFIGURATIONS
 from tests.simulation.swarm.parts.faults import FAULTS
-from tests.simulation.swarm.parts.operations import OPERATIONS, DumpAndRestore
+from tests.simulation.swarm.parts.operations import DumpAndRestore
+from tests.simulation.swarm.parts.regions import PauseReplication
+from tests.simulation.swarm.regions import profile as regions
 from tests.simulation.swarm.retries import profile as retries
 from tests.simulation.swarm.updates import profile as updates
+from tests.simulation.swarm.watches import profile as watches
 
 
 def _find_workloads():
@@ -32,6 +37,7 @@ def _find_workloads():
 
 
 WORKLOADS = _find_workloads()
+OPERATIONS = (*operations.OPERATIONS, PauseReplication)
 
 MIXED = Profile(
     configurations=Choice(CONFIGURATIONS, counts=(0, 1, 1, 2, 2, 3)),
@@ -62,7 +68,7 @@ PROFILES = {
             tuple(
                 fault.using(duration_s=OneOf(0.3, 1.5, 4.0))
                 for fault in FAULTS
-                if fault.name != "region-outage"
+                if fault.is_in_cluster
             ),
         ),
         operations=Choice(
@@ -75,8 +81,12 @@ PROFILES = {
     "late": late.PROFILE,
     "machines": machines.PROFILE,
     "onset": onset.PROFILE,
+    "outages": outages.PROFILE,
+    "region-outages": outages.REGIONS_PROFILE,
+    "regions": regions.PROFILE,
     "retries": retries.PROFILE,
     "updates": updates.PROFILE,
+    "watches": watches.PROFILE,
     "serializable": Profile(
         configurations=Choice(_named("mixed-n_val", "slow-links", "skewed-clocks"), (0, 0, 1)),
         workloads=Choice(
@@ -86,7 +96,7 @@ PROFILES = {
             tuple(
                 fault.using(duration_s=OneOf(0.3, 1.5, 4.0))
                 for fault in FAULTS
-                if fault.name != "region-outage"
+                if fault.is_in_cluster
             ),
             counts=(1, 1, 2),
         ),

@@ -49,14 +49,9 @@ from tests.simulation.swarm.object_transactions import trial as of_object_transa
 from tests.simulation.swarm.object_transactions.plans import draw as draw_object_transactions
 from tests.simulation.swarm.ordering import trial as of_ordering
 from tests.simulation.swarm.ordering.plans import draw as draw_ordering
-from tests.simulation.swarm.outages import trial as of_outages
-from tests.simulation.swarm.outages.plans import draw as draw_outages
 from tests.simulation.swarm.profiles import PARTS, PROFILES
-from tests.simulation.swarm.regions import trial as of_regions
 from tests.simulation.swarm.transactions import trial as of_transactions
 from tests.simulation.swarm.transactions.plans import draw as draw_transactions
-from tests.simulation.swarm.watches import trial as of_watches
-from tests.simulation.swarm.watches.plans import draw as draw_watches
 
 ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
 RETRIES, ACTORS, OUTAGES = "retries", "actors", "outages"
@@ -102,7 +97,6 @@ MODELS = {
     NEIGHBOURS: (draw_neighbours, of_neighbours.run_plan, False),
     HEALING: (draw_healing, of_healing.run_plan, False),
     BOTTLENECKS: (draw_bottlenecks, of_bottlenecks.run_plan, False),
-    WATCHES: (draw_watches, of_watches.run_plan, False),
     ACTORS: (of_actors.draw, of_actors.run_plan, False),
 }
 """The simulations that have their own plans and trials."""
@@ -111,7 +105,6 @@ MODELS = {
 def run(
     seed: int,
     *,
-    regions: bool = False,
     only: str | None = None,
     parts: tuple[str, ...] = (),
     is_strict: bool = False,
@@ -121,7 +114,6 @@ def run(
 
     Args:
         seed: determines everything.
-        regions: whether to draw linked clusters, unless `only` is given.
         only: the name of a profile, a model or a feature.
         parts: the names of parts that a profile's plan must include.
         is_strict: whether the symptoms of open bugs count as violations.
@@ -131,11 +123,10 @@ def run(
         Exception: something failed that is not a rule; its notes hold the trace and the replay.
     """
     words = ["python -m tests.simulation.swarm", f"--seed {seed}"]
-    words += ["--regions"] if regions else []
     words += [f"--only {only}"] if only else []
     words += [f"--with {name}" for name in parts]
     replay = " ".join(words)
-    kind = only or kind_of(seed, regions=regions)
+    kind = only or kind_of(seed)
     plan = PROFILES[kind].including(parts).draw(seed) if kind in PROFILES else None
     try:
         with (
@@ -145,7 +136,7 @@ def run(
             WakeupAuditor().watching() as wakeups,
         ):
             if plan is None:
-                result = _run_model(seed, kind, regions=regions, keep_all=keep_all)
+                result = _run_model(seed, kind, keep_all=keep_all)
             else:
                 result = trial.run_plan(seed, plan, keep_all=keep_all)
             result = trees_judge.add_to(result)
@@ -156,10 +147,8 @@ def run(
     return result if plan is None or is_strict else open_bugs.set_aside(result, plan)
 
 
-def kind_of(seed: int, *, regions: bool = False) -> str | None:
+def kind_of(seed: int) -> str | None:
     """The special kind of world that a seed draws; None for an ordinary one."""
-    if regions:
-        return OUTAGES if seed % 2 else None
     kinds = [
         kind
         for kind, (first, modulus, remainders) in SEEDS_BY_KIND.items()
@@ -174,7 +163,7 @@ def _on_its_disks(seed: int, plan: Plan) -> Plan:
     return with_slow_disks(plan) if has_slow_disks else plan
 
 
-def _run_model(seed: int, kind: str | None, *, regions: bool, keep_all: bool) -> Result:
+def _run_model(seed: int, kind: str | None, *, keep_all: bool) -> Result:
     read_s = SLOW_READ_S if seed >= NAMED_SEEDS and seed % 7 == 2 else None
     how = {"keep_all": keep_all, "read_s": read_s}
     if kind in MODELS:
@@ -183,10 +172,6 @@ def _run_model(seed: int, kind: str | None, *, regions: bool, keep_all: bool) ->
     if kind in FEATURES:
         plan = _on_its_disks(seed, draw_for(seed, FEATURES[kind]))
         return of_cluster.run_plan(seed, plan, keep_all=keep_all)
-    if kind == OUTAGES:
-        return of_outages.run_plan(seed, draw_outages(seed, regions=regions), **how)
-    if regions:
-        return of_regions.run_seed(seed, **how)
     return of_cluster.run_plan(seed, _on_its_disks(seed, draw(seed)), keep_all=keep_all)
 
 
@@ -196,7 +181,6 @@ class Campaign:
 
     Attributes:
         first_seed: of them; they are consecutive.
-        regions: whether they draw linked clusters.
         only: as for `run`, like `parts` and `is_strict`.
         seeds: how many.
         cpu_s: what they took.
@@ -210,7 +194,6 @@ class Campaign:
     """
 
     first_seed: int
-    regions: bool = False
     only: str | None = None
     parts: tuple[str, ...] = ()
     is_strict: bool = False
@@ -233,7 +216,6 @@ class Campaign:
             try:
                 result = run(
                     seed,
-                    regions=self.regions,
                     only=self.only,
                     parts=self.parts,
                     is_strict=self.is_strict,
@@ -282,7 +264,6 @@ def main() -> None:
     parser.add_argument("--seed", type=int, help="run this one only, and print its digest")
     parser.add_argument("--trace", action="store_true", help="print traces too")
     parser.add_argument("--events", action="store_true", help="print a seed's readable events")
-    parser.add_argument("--regions", action="store_true", help="several linked clusters")
     parser.add_argument("--only", choices=[*PROFILES, *MODELS, *FEATURES], help="one kind of seed")
     parser.add_argument(
         "--with",
@@ -298,7 +279,6 @@ def main() -> None:
         parser.error("--with needs a profile, such as --only mixed")
     gc.set_threshold(GARBAGE_OBJECTS_MIN)
     selection = {
-        "regions": asked.regions,
         "only": asked.only,
         "parts": tuple(asked.parts),
         "is_strict": asked.strict,

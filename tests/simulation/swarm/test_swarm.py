@@ -146,9 +146,8 @@ def test_invariants_hold_under_every_fault_kind():
 
 @pytest.mark.thorough
 @pytest.mark.timeout(10 * FRESH_CPU_S)
-@pytest.mark.parametrize("regions", [False, True], ids=["cluster", "regions"])
-def test_invariants_hold_for_fresh_seeds(capsys, regions):
-    campaign = Campaign(first_seed=SEARCH.seed, regions=regions)
+def test_invariants_hold_for_fresh_seeds(capsys):
+    campaign = Campaign(first_seed=SEARCH.seed)
     campaign.run(FRESH_CPU_S, trace=True)
     with capsys.disabled():
         sys.stdout.write(f"\n{campaign}\n")

@@ -39,7 +39,11 @@ SEVERE_FAULTS = (
 
 FAULTS = {
     fault.name: fault
-    for fault in (*CALM_FAULTS, *SEVERE_FAULTS, variant(faults.RegionOutage, "region_cut"))
+    for fault in (
+        *CALM_FAULTS,
+        *SEVERE_FAULTS,
+        variant(faults.RegionOutage, "region_cut", one_way_share=0),
+    )
 }
 
 

@@ -21,7 +21,7 @@ from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.simulation.swarm.engine.part import OneOf
 from tests.simulation.swarm.engine.plan import Choice, Profile
 from tests.simulation.swarm.engine.workload import Workload
-from tests.simulation.swarm.parts import configurations, operations
+from tests.simulation.swarm.parts import operations, regions
 
 QUORUMS = ("", "", "r=1&w=1&dw=1", "w=1&dw=1", "r=1", "w=all")
 ROUTES = ("plain", "versions", "bulk")
@@ -151,7 +151,7 @@ class DefaultPolicy(Workload):
 
 PROFILE = Profile(
     nodes=(3, 3, 4, 5, 5, 6),
-    configurations=Choice((configurations.Regions,), counts=(0, 0, 0, 0, 0, 0, 1)),
+    configurations=Choice((regions.Regions,), counts=(0, 0, 0, 0, 0, 0, 1)),
     workloads=Choice((DefaultPolicy,)),
     faults=Choice(tuple(faults.FAULTS.values()), counts=(0, *[1] * 12)),
     operations=Choice(

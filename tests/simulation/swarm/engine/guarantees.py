@@ -30,9 +30,11 @@ class Needs(enum.Enum):
     """What a request needs on its side of a fault, according to its row in the table."""
 
     MAJORITY = "a majority of each key's primaries"
+    ONE_NODE = "only the receiving node"
     ANY_NODES = "a quorum of any nodes"
     ALL_BUT_ONE = "all nodes, or all but one if a quorum can spare it"
     ALL_NODES = "all nodes"
+    ALL_REGIONS = "all nodes of all regions, and the links between them"
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -43,6 +45,7 @@ class Request:
         what: a description that is the same for similar requests.
         timeout_s: how long the node may work on it.
         round_trips: how many sequential round trips between nodes it may need without rivals.
+        needs_space: whether it may fail while a workload fills the disks.
         replica_sets: the primaries of its keys. A key that is moving has several sets.
         outsiders: the nodes that own no ring partition yet, and so are not healthy stand-ins.
         spare: how many replicas the quorum of its bucket's `n_val` can do without.
@@ -56,6 +59,7 @@ class Request:
     is_transaction: bool
     timeout_s: float
     round_trips: int
+    needs_space: bool = True
     began_s: float = 0.0
     ended_s: float = math.inf
     replica_sets: set[frozenset[str]] = field(default_factory=set)
@@ -83,11 +87,10 @@ class GuaranteeTable:
         request.ended_s = site.now_s()
         request.failure = failure
         self._locate(request)
-        faults = [
-            fault
-            for fault in site.faults
-            if fault.began_s <= request.ended_s and request.began_s <= fault.ended_s + DETECTION_S
-        ]
+        faults = site.faults_between(request.began_s - DETECTION_S, request.ended_s)
+        if request.needs is not Needs.ALL_REGIONS:
+            world = site.world_of(request.node)
+            faults = [fault for fault in faults if fault.world is world and fault.is_in_cluster]
         if exemption := self._exemption(request, faults):
             site.seen[f"not guaranteed: {exemption}"] += 1
         else:
@@ -98,11 +101,12 @@ class GuaranteeTable:
             self._report("minority", request, faults)
 
     def _locate(self, request):
-        node = self._site.world.machines[request.node].node
+        world = self._site.world_of(request.node)
+        node = world.machines[request.node].node
         if node is None or not node.is_serving:
             return
         placement = node.view.placement
-        request.outsiders |= set(self._site.world.names) - set(placement.replica_nodes)
+        request.outsiders |= set(world.names) - set(placement.replica_nodes)
         for key in request.keys:
             n = node.view.properties.properties_of(key[:2]).n_val
             preference = node.view.preference_list(encode_key(key), n)
@@ -118,6 +122,10 @@ class GuaranteeTable:
             return "a fault is not yet detected"
         if request.node in self._site.leaving or not request.replica_sets:
             return "the node is joining or leaving"
+        if request.needs_space and request.began_s <= self._site.full_until_s:
+            return "the disks may be full"
+        if request.needs is Needs.ALL_REGIONS and (faults or self._may_be_paused()):
+            return "a region may be missing"
         if not self._has_quorum(request, faults):
             return "no quorum"
         if self._may_be_blocked(request, faults):
@@ -125,6 +133,10 @@ class GuaranteeTable:
         if self._round_trips(request) * self._site.round_trip_s > request.timeout_s:
             return "the round trips exceed the timeout"
         return None
+
+    def _may_be_paused(self):
+        """Whether an operator may have paused replication, or be raising the feature level."""
+        return not self._site.plan.names.isdisjoint({"pause-replication", "upgrade"})
 
     def _is_detected(self, fault, request):
         is_within = fault.began_s + DETECTION_S <= request.began_s
@@ -139,16 +151,20 @@ class GuaranteeTable:
 
     def _has_quorum(self, request, faults):
         site = self._site
-        staying = set(site.world.names) - site.leaving - request.outsiders
+        names = site.world_of(request.node).names
+        staying = set(names) - site.leaving - request.outsiders
         for replicas in request.replica_sets:
             candidates = replicas if request.needs is Needs.MAJORITY else staying
             size = max(len(replicas) // 2 + 1, len(replicas) - request.spare)
             if request.needs is Needs.ALL_BUT_ONE:
-                candidates = site.world.names
+                candidates = names
                 size = len(candidates) - min(len(replicas) - size, 1)
-            elif request.needs is Needs.ALL_NODES:
-                candidates = site.world.names
+            elif request.needs in (Needs.ALL_NODES, Needs.ALL_REGIONS):
+                candidates = names
                 size = len(candidates)
+            elif request.needs is Needs.ONE_NODE:
+                candidates = staying & {request.node}
+                size = 1
             machine_count = min(size, len(set(map(site.machine_of, staying))))
             if not any(
                 self._are_connected({request.node, *quorum}, faults)
@@ -166,7 +182,7 @@ class GuaranteeTable:
         """
         if not faults:
             return False
-        names = self._site.world.names
+        names = self._site.world_of(request.node).names
         absent = [node for node in names if not self._are_connected({request.node, node}, faults)]
         if 2 * len(absent) < min(map(len, request.replica_sets)):
             return False

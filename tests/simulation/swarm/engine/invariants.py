@@ -31,7 +31,7 @@ CONVERGENCE_S_MAX = 300
 
 
 async def wait_for_convergence(site):
-    worlds = (site.world, *site.regions)
+    worlds = site.worlds
     with suppress(TimeoutError):
         await until(
             lambda: not any(next(_leftovers(world), None) for world in worlds),
@@ -75,7 +75,7 @@ async def check_locks(site):
 
 
 async def check_nodes(site):
-    worlds = (site.world, *site.regions)
+    worlds = site.worlds
     site.violations += await lasting_wrong_chunks(*worlds)
     for world in worlds:
         site.violations += world.stalls.broken_rules()

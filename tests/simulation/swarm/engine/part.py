@@ -23,21 +23,25 @@ class Part:
     """One ingredient of a simulation. The trial calls its hooks in the order of their definition.
 
     Attributes:
+        region: the cluster that it affects, if that region exists. The default is the main one.
         name: identifies the part in plans, reports and commands.
         weight: how often a seed draws it, relative to the other parts of its kind.
         needs: the configurations that a plan with this part must include.
         conflicts: maps the name of each part that cannot run with this one to the reason.
         excused: the errors that nodes may log because of this part.
         loses_data: whether the part destroys a node's disk.
+        disables_repair: whether it keeps the replicas from converging.
         cluster_settings, node_settings: the settings that it changes.
     """
 
+    region = ""
     name = ""
     weight = 1.0
     needs = ()
     conflicts = MappingProxyType({})
     excused = frozenset()
     loses_data = False
+    disables_repair = False
     cluster_settings = MappingProxyType({})
     node_settings = MappingProxyType({})
 
@@ -57,7 +61,7 @@ class Part:
 
     @property
     def world(self):
-        return self.site.world
+        return self.site.region(self.region)
 
     def configure(self, options):
         """Return the `WorldOptions` with this part's changes. The world does not exist yet."""

@@ -44,6 +44,10 @@ class Plan:
         return {part.name for part in self.parts}
 
     @property
+    def has_faults(self):
+        return any(each.faults for each in self.rounds)
+
+    @property
     def pairs(self):
         """The pairs of parts that are planned to be active at the same time."""
         lasting = self.configurations + self.workloads

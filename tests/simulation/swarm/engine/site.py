@@ -1,6 +1,7 @@
 """The state that the parts of one simulation share."""
 
 import asyncio
+import math
 import random
 from collections import Counter
 from contextlib import AsyncExitStack
@@ -26,6 +27,9 @@ class Site:
         world: the cluster that the faults and operations affect.
         regions: the clusters that share buckets with it.
         globe: operates the link between the regions, if there are any.
+        lost_regions: for each region that was removed, the time before which all of its writes had
+            been replicated.
+        parts: all parts of the plan.
         resources: closes clients after the checks.
         clusters: all clusters on the network, including the targets of restores.
         workloads: the running workloads.
@@ -34,6 +38,7 @@ class Site:
         leaving: the nodes that an operator has asked to leave. Clients avoid them.
         flushes: by bucket, the start and end of each flush that may have taken effect.
         round_trip_s: the usual round-trip time between nodes, if it is significant.
+        full_until_s: until then, a workload may have filled the disks.
         n_val_max: the highest `n_val` so far. The cluster keeps at least this many machines.
     """
 
@@ -43,6 +48,8 @@ class Site:
         self.world = None
         self.regions = []
         self.globe = None
+        self.lost_regions = {}
+        self.parts = []
         self.clusters = []
         self.resources = AsyncExitStack()
         self.workloads = []
@@ -51,6 +58,7 @@ class Site:
         self.leaving = set()
         self.flushes = {}
         self.round_trip_s = 0.0
+        self.full_until_s = -math.inf
         self.n_val_max = 3
         self.task_group = None
         self._background = []
@@ -87,18 +95,51 @@ class Site:
     def loses_data(self):
         return any(part.loses_data for part in self.plan.parts)
 
+    def part(self, name):
+        return next(part for part in self.parts if part.name == name)
+
+    @property
+    def worlds(self):
+        return (self.world, *self.regions)
+
+    @property
+    def region_names(self):
+        return [world.options.prefix for world in self.worlds]
+
+    def region(self, name):
+        return next((world for world in self.regions if world.options.prefix == name), self.world)
+
+    def world_of(self, node):
+        return next(world for world in self.clusters if node in world.machines)
+
+    @property
+    def skews_s(self):
+        return [each.skew_ms / 1000 for world in self.worlds for each in world.machines.values()]
+
+    @property
+    def fault_steps(self):
+        """The simple faults so far. A series of faults is replaced by its steps."""
+        return [step for fault in self.faults for step in fault.steps]
+
+    def faults_between(self, since_s, until_s):
+        steps = self.fault_steps
+        return [step for step in steps if step.began_s <= until_s and since_s <= step.ended_s]
+
     @property
     def entry_nodes(self):
+        return self.entry_nodes_of(self.world)
+
+    def entry_nodes_of(self, world):
         """The nodes that a load balancer would use. They may be cut off from the other nodes."""
-        machines = self.world.machines
-        staying = [name for name in self.world.names if name not in self.leaving]
+        machines = world.machines
+        staying = [name for name in world.names if name not in self.leaving]
         serving = [
             name for name in staying if machines[name].is_serving and not machines[name].is_paused
         ]
         return serving or staying
 
     def machine_of(self, node):
-        return self.world.machines[node].settings.get("machine", node)
+        return self.world_of(node).machines[node].settings.get("machine", node)
 
     def nodes_on(self, machine):
         return [node for node in self.world.names if self.machine_of(node) == machine]
@@ -124,9 +165,9 @@ class Site:
         """Whether a flush may have removed what was written to a bucket from `since_s` on."""
         return any(ended_s >= since_s for _, ended_s in self.flushes.get(bucket, ()))
 
-    def add_cluster(self, prefix):
-        """Another cluster of three stopped nodes on the same network."""
-        options = replace(self.world.options, prefix=prefix, nodes=3, seeds=3)
+    def add_cluster(self, prefix, nodes=3):
+        """Another cluster of stopped nodes on the same network."""
+        options = replace(self.world.options, prefix=prefix, nodes=nodes, seeds=nodes)
         types = {
             name: {**properties, "n_val": min(properties.get("n_val", 3), 3)}
             for name, properties in options.cluster.bucket_types.items()
@@ -154,11 +195,11 @@ class Site:
 
         def obstacles():
             found = []
-            for world in (self.world, *self.regions):
+            for world in self.worlds:
                 found += world.describe_disagreements()
                 for name in world.names:
                     machine = world.machines[name]
-                    if not machine.is_serving or not machine.node.stores.refill.has_all_data:
+                    if not (machine.is_serving and _has_all_it_can_get(machine.node)):
                         found.append(f"{name} is not ready")
             return found
 
@@ -172,10 +213,10 @@ class Site:
         await self.wait_until_settled()
         for _ in range(2):  # a write may be in progress until the nodes have reconnected
             await asyncio.sleep(1)
-            for world in (self.world, *self.regions):
+            for world in self.worlds:
                 await wait_for_recovery(world)
         if self.globe:
-            for one, other in permutations(self.globe.worlds, 2):
+            for one, other in permutations(self.region_names, 2):
                 await self.globe.wait(one, other, timeout_s=120)
             await asyncio.sleep(1)
 
@@ -185,6 +226,7 @@ class RoundClock:
 
     Attributes:
         faults, operations: those of the round.
+        actions: the tasks that run the operations.
         onset_s: when the first fault begins.
         has_ended: set when the clients should stop.
         fault_hold: while a workload holds this lock, the faults outlast their planned duration.
@@ -193,6 +235,7 @@ class RoundClock:
     def __init__(self, faults, operations, onset_s):
         self.faults = faults
         self.operations = operations
+        self.actions = ()
         self.onset_s = onset_s
         self.has_ended = asyncio.Event()
         self.fault_hold = asyncio.Lock()
@@ -200,6 +243,11 @@ class RoundClock:
     def slowdown(self, now_s):
         """The factor for the clients' pauses, which keeps a long round from being expensive."""
         return max(1.0, (now_s - self.onset_s) / 4)
+
+
+def _has_all_it_can_get(node):
+    """A rebuild needs anti-entropy."""
+    return node.stores.refill.has_all_data or not node.ctx.repairs.anti_entropy
 
 
 def path_of(bucket: Bucket):

@@ -89,7 +89,7 @@ class _Trial:
             for each in plan.rounds
         ]
         in_rounds = [part for faults, operations in self._rounds for part in faults + operations]
-        self.parts = self._configurations + in_rounds + site.workloads
+        self.parts = site.parts = self._configurations + in_rounds + site.workloads
         self._met = set()
 
     async def run(self, world):
@@ -124,7 +124,8 @@ class _Trial:
         """Restart the nodes that exit, and retire those that have left."""
         while True:
             await asyncio.sleep(SUPERVISED_S)
-            await self._site.world.restart_exited_nodes()
+            for world in self._site.worlds:
+                await world.restart_exited_nodes()
 
     async def _set_up(self):
         site = self._site
@@ -151,6 +152,7 @@ class _Trial:
         async with asyncio.TaskGroup() as tasks:
             working = [tasks.create_task(workload.run()) for workload in workloads]
             actions = {part: tasks.create_task(part.run()) for part in operations}
+            site.round.actions = actions.values()
             await asyncio.gather(*map(self._run_fault, faults), *actions.values())
             if working:
                 await asyncio.wait(working, timeout=self._draw_aftermath_s(faults))
@@ -179,11 +181,16 @@ class _Trial:
 
     def _draw_aftermath_s(self, faults):
         """How long the clients go on after the faults and operations have ended."""
+        if wanted_s := max(workload.aftermath_s for workload in self._site.workloads):
+            return wanted_s
         calm_s = CALM_S + CALM_TRANSACTIONS * self._transaction_s
         return self._rng.choice((0.5, 0.5, DETECTION_S + calm_s / 2)) if faults else calm_s
 
     async def _check(self):
-        await invariants.wait_for_convergence(self._site)
+        if not any(part.disables_repair for part in self.parts):
+            if self._site.regions:
+                await self._site.wait_until_repaired()
+            await invariants.wait_for_convergence(self._site)
         for part in reversed(self.parts):
             try:
                 await part.check()

@@ -2,7 +2,9 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from itertools import count
+from types import MappingProxyType
 
 from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.ids import Bucket, Key
@@ -47,6 +49,8 @@ class Workload(Part):
             pause, so that the fault interrupts their requests.
         level: the feature level below which the workload does not run.
         lead_s: how long it must run before the first fault begins, if that matters.
+        aftermath_s: how long it must run after the faults have ended, if that matters.
+        shares: maps each bucket that the regions must share for it to the options of `share`.
         tolerates_flushes: whether operators may flush its bucket. See `Site.may_be_flushed`.
         bucket: its own bucket or database.
     """
@@ -57,6 +61,8 @@ class Workload(Part):
     pause_s = 1.0
     level = LEVEL_MIN
     lead_s = None
+    aftermath_s = 0
+    shares = MappingProxyType({})
     tolerates_flushes = False
 
     def __init__(self, site):
@@ -133,17 +139,18 @@ class Workload(Part):
         )
         return response
 
-    async def redis(self, *commands, keys, node=None, needs=None, wait_s=WAIT_S, round_trips=None):
+    async def redis(self, *commands, keys, node=None, needs=None, wait_s=WAIT_S, **terms):
         """Send a pipeline to the workload's database. Most arguments are like those of `http`.
 
-        The client gives up after `wait_s`. `round_trips` replaces the usual bound of `Request`.
+        The client gives up after `wait_s`. `terms` replace attributes of the `Request`.
         """
         node = node or self.any_node()
         what = commands[0][0]
         is_transaction = what == "MULTI" or (len(commands) == 1 and len(keys) > 1)
         request = self._request(what, node, keys, needs, is_transaction, REDIS_TIMEOUT_S)
-        steps = 1 if is_transaction else len(commands)
-        request.round_trips = round_trips or steps * request.round_trips
+        if not is_transaction:
+            request.round_trips *= len(commands)
+        request = replace(request, **terms)
         database = int(self.bucket.bucket)
         replies = await self._send(request, ask_redis(node, database, commands, wait_s=wait_s))
         self.site.note(f"{commands!s:.300} at {node} from {request.began_s:.4f}: {replies!s:.300}")
@@ -173,7 +180,7 @@ class Workload(Part):
         )
 
     async def _send(self, request, exchange):
-        is_covered = request.node in self.world.machines  # the table is about the main cluster
+        is_covered = self.site.world_of(request.node) in self.site.worlds  # not a dump's target
         if is_covered:
             self.site.guarantees.begin(request)
         response = await exchange

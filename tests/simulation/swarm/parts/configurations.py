@@ -1,21 +1,24 @@
 """The ways in which a cluster can differ from the default for a whole simulation."""
 
 from dataclasses import replace
-from itertools import permutations, product
+from itertools import permutations
 
 from chaos.checkers.recordings.values import make_incompressible_text
+from chaos.simulation.links import LatencyProfile
 from dynamo.core.chunks.workspace import LEAF_BYTES
 from dynamo.core.ids import Bucket
-from tests.simulation.regions.globe import LINK_PORT, Globe
 from tests.simulation.support.chunks import small_chunks
 from tests.simulation.swarm.cluster.plans import SLOW_READ_S
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.engine.part import OneOf, Part
 from tests.simulation.swarm.engine.ports import ask_redis
+from tests.simulation.swarm.parts.regions import Regions
 
 REDIS = Bucket(b"redis", b"")
 CACHE_DATABASE = 14
-SHARED_DATABASE = 15
+
+COLD_COUNTS = (0, 0, 0, 0, 0, 0, 1)
+"""With these `counts`, one seed of a profile in seven has cold caches."""
 
 
 class SharedMachines(Part):
@@ -139,42 +142,15 @@ class SkewedClocks(Part):
         return replace(options, clocks_ms=self.skew_ms)
 
 
-class Regions(Part):
-    """A second region shares every bucket type or Redis database that a workload can spare.
+class QuietNodes(Part):
+    """Rare heartbeats and short-lived tombstones make minutes of several clusters cheap."""
 
-    A workload's bucket cannot be shared if it relies on linearizability.
-    """
-
-    name = "regions"
-    weight = 0.7
-    node_settings = {"link_port": LINK_PORT}
-    delay_s = 0.04
+    name = "quiet-nodes"
+    node_settings = {"heartbeat_interval_s": 1.0, "gossip_interval_s": 2.0}
+    cluster_settings = OneOf({"stragglers_s_max": 1.0}, {"stragglers_s_max": 2.0})
 
     def configure(self, options):
-        return replace(super().configure(options), prefix="eu")
-
-    async def set_up(self):
-        site = self.site
-        other = site.add_cluster("us")
-        for one, far in product(self.world.names, other.names):
-            self.world.network.link(one, far).base_s = self.delay_s
-            self.world.network.link(far, one).base_s = self.delay_s
-        for machine in other.machines.values():
-            machine.level_max = next(self.world.running_nodes()).view.level
-        await other.start_all()
-        site.regions.append(other)
-        site.globe = globe = Globe(self.world, site.seed)
-        await globe.adopt(eu=self.world, us=other)
-        await globe.link("eu", "us")
-        uses_redis = any(workload.bucket_type == "redis" for workload in site.workloads)
-        uses_redis |= "eviction" in site.plan.names
-        shares = [("redis", str(SHARED_DATABASE) if uses_redis else "")]
-        shares += [(name, "") for name in ("default", "siblings", "counters", "sets")]
-        for bucket_type, bucket in shares:
-            await globe.share("eu", "us", bucket_type=bucket_type, bucket=bucket, claims="each")
-
-    async def check(self):
-        await self.site.wait_until_repaired()
+        return replace(super().configure(options), weather=LatencyProfile(spike_share=0))
 
 
 CONFIGURATIONS = (

@@ -7,7 +7,7 @@ requests must succeed while the fault lasts.
 import asyncio
 import math
 from contextlib import AsyncExitStack, suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import permutations, product
 
 from chaos.simulation.links import Cut
@@ -17,7 +17,7 @@ from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.engine.part import OneOf, Part
 from tests.simulation.swarm.engine.site import RECOVERY_S_MAX
 from tests.simulation.swarm.ordering.messages import FaultyMessages, MessageFaults
-from tests.simulation.swarm.parts.configurations import Regions
+from tests.simulation.swarm.parts.regions import Regions
 
 
 class Fault(Part):
@@ -27,6 +27,7 @@ class Fault(Part):
         scopes: the choices of victims; see `_choose_victims`.
         is_steady: whether it stays the same while it lasts, so that nodes can detect it.
         is_partition: whether it separates its victims from all other nodes.
+        is_in_cluster: whether it affects more than the links between regions.
         victims: the nodes that it is aimed at. Two faults of a round have different victims.
         unhealthy: the nodes that do not work properly while it lasts.
         links: the directed links that do not deliver promptly while it lasts.
@@ -38,6 +39,7 @@ class Fault(Part):
     duration_s = OneOf(0.3, 1.5, 4.0, 8.0, 8.0, 12.0, 25.0)
     is_steady = True
     is_partition = False
+    is_in_cluster = True
     is_crash = False
     victims = ()
 
@@ -64,7 +66,18 @@ class Fault(Part):
 
     @property
     def distant_nodes(self):
-        return [node for region in self.site.regions for node in region.names]
+        others = [world for world in self.site.worlds if world is not self.world]
+        return [node for world in others for node in world.names]
+
+    @property
+    def side(self):
+        """The nodes that exchange no byte with any other node while the fault lasts."""
+        return self.victims if self.is_partition else ()
+
+    @cached_property
+    def world(self):
+        """It stays the same if the region is added or removed during the fault."""
+        return super().world
 
     def responsive_from(self, node):
         """The healthy nodes that `node` reaches promptly during the fault, including itself."""
@@ -134,6 +147,7 @@ class Fault(Part):
             "node": free[:1],
             "two nodes": free[:2],
             "half": free[: len(running) // 2],
+            "all but two": free[: len(running) - 2],
             "minority": free[: (len(running) - 1) // 2],
             "some machines": [node for node in free if site.machine_of(node) in some_machines],
             "machine": on_machine,
@@ -438,13 +452,32 @@ class RegionOutage(LinkFault):
     name = "region-outage"
     needs = (Regions,)
     weight = 0.5
+    is_in_cluster = False
+    one_way_share = 0.3
+
+    @property
+    def side(self):
+        return self.world.names if len(self.affected) == len(self.links) else ()
 
     def _choose_victims(self):
         return ()
 
     def choose_links(self):
-        far = self.distant_nodes
-        return [*product(self.world.names, far), *product(far, self.world.names)]
+        outward = list(product(self.world.names, self.distant_nodes))
+        inward = [link[::-1] for link in outward]
+        if self.rng.random() < self.one_way_share:
+            return self.rng.choice((outward, inward))
+        return outward + inward
+
+
+class PartialRegionOutage(RegionOutage):
+    """One node cannot send to the other regions, although the other nodes can."""
+
+    name = "partial-region-outage"
+    weight = 0.2
+
+    def choose_links(self):
+        return list(product([self.rng.choice(self.world.names)], self.distant_nodes))
 
 
 # -- connections and messages ----------------------------------------------------------------------
@@ -502,7 +535,8 @@ class Series(Fault):
         self.steps = []
 
     async def step(self, fault, duration_s, victims, *, then_s=0):
-        step = fault.using(name=self.name, victims=victims, duration_s=duration_s)(self.site)
+        usual = {"name": self.name, "region": self.region}
+        step = fault.using(victims=victims, duration_s=duration_s, **usual)(self.site)
         self.steps.append(step)
         step.aim()
         await step.run()
@@ -582,6 +616,7 @@ FAULTS = (
     SlowNode,
     SlowLink,
     RegionOutage,
+    PartialRegionOutage,
     RandomSlowLinks,
     FlappingPartition,
     ShiftingMinority,

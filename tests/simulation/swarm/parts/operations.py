@@ -60,6 +60,8 @@ class Join(Operation):
     def aim(self):
         """The machine exists from the start of the round, so that link faults apply to it too."""
         self._node = self.world.add_machine()
+        if self.site.globe:
+            self.site.globe.spread()
 
     async def act(self):
         with suppress(ProcessDied):

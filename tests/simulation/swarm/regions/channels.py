@@ -12,7 +12,9 @@ from itertools import count
 from chaos.simulation.process import ProcessDied
 from dynamo.core.regions.channels import ChannelSharing
 from tests.simulation.support.sockets import RedisSocket
-from tests.simulation.swarm.regions.clients import MARKER
+
+MARKER = "private"
+"""In every name and value that must stay in its region."""
 
 AMONG = ("eu", "us")
 SHARED, RESIDENT = "shared", f"{MARKER}-channel"
@@ -35,8 +37,8 @@ class ChannelClients:
             for node in world.names:
                 await self._listen(node)
 
-    async def run(self, until_s):
-        while self._globe.loop.time() < until_s:
+    async def run(self, has_ended):
+        while not has_ended.is_set():
             await asyncio.sleep(self._rng.expovariate(4.0))
             world = self._rng.choice([*self._globe.worlds.values()])
             if not world.machines[node := self._rng.choice(world.names)].is_paused:

@@ -1,21 +1,35 @@
-"""Clients in all regions, and the judge of what the manual promises them."""
+"""Clients in all regions, and the guarantees that the manual gives them.
+
+hindered     Unless a fault or an operation affects a cluster, no request fails or waits for a link.
+token        A read with a session token shows its write in any region.
+lost         An acknowledged value, member or increment reaches every region, and stays.
+resurrected  A replaced or expired one does not return.
+winners      A claim has one winner, or one in each region.
+converged    All regions come to store the same states, and collect their dead keys.
+resident     No name or value of a bucket that is not shared crosses a link.
+channels     See `channels.py`.
+"""
 
 import asyncio
-from collections import Counter, defaultdict
-from dataclasses import dataclass, field
+from collections import defaultdict
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 
 from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import until
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Remove, SetText
 from dynamo.core.encoding.session_tokens import SessionState
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
+from dynamo.core.objects.dead_keys import is_dead
 from dynamo.errors import BadRequest, DynamoError
-from tests.simulation.regions.globe import cart, redis
+from dynamo.storage.tree_index import state_digest
+from tests.simulation.regions.globe import CARTS, TYPES, cart, redis
+from tests.simulation.swarm.engine.part import OneOf
+from tests.simulation.swarm.engine.workload import Workload
+from tests.simulation.swarm.regions.channels import MARKER, ChannelClients
 
 COUNTER, SET = redis("counter"), redis("set")
-
-MARKER = "private"
-"""In every name and value that must stay in its region."""
 
 RESIDENT = (
     Key(b"private-type", b"b", b"private-key"),
@@ -28,6 +42,9 @@ KEYS_IN_USE_S = 8.0
 
 LOCAL_S_MAX = 0.075
 """The limit for one request, which is less than a round trip between regions."""
+
+LINK_PARTS = {"region-outage", "partial-region-outage", "pause-replication"}
+CONVERGED_S_MAX = 150.0
 
 
 @dataclass
@@ -45,38 +62,64 @@ class Deeds:
     increments: list[float] = field(default_factory=list)
 
 
-class Clients:
-    """Runs one client at a time in each region. The clients share contexts and tokens.
+class RegionClients(Workload):
+    """Runs one client at a time in each region. The clients share contexts and tokens."""
 
-    Attributes:
-        sure_until_s: for each lost region, the time before which all writes had been replicated,
-            according to its reported lag.
-        broken: the guarantees that were violated.
-    """
+    name = "region-clients"
+    lead_s = OneOf(0.5, 2.0)
+    aftermath_s = OneOf(0.5, 2.0, 6.0)
+    claims = OneOf("eu", "us", "each", "each")
+    node_settings = OneOf({"link_queue_keys_max": 4}, {})
 
-    def __init__(self, globe, rng, *, claims: str, must_succeed: bool):
-        self.sure_until_s: dict[str, float] = {}
-        self.broken: list[str] = []
-        self.seen = Counter()
-        self._globe, self._rng, self._now_s = globe, rng, globe.loop.time
-        self._claims, self._must_succeed = claims, must_succeed
+    def __init__(self, site):
+        super().__init__(site)
+        if self.claims == "us" and "lose-region" in site.plan.names:
+            self.claims = "eu"
+        self.shares = {
+            Bucket(CARTS.encode(), b""): {},
+            Bucket(b"redis", b"0"): {"claims": self.claims},
+        }
+        in_rounds = [part for each in site.plan.rounds for part in each.faults + each.operations]
+        self._must_succeed = all(part.name in LINK_PARTS for part in in_rounds)
+        self._now_s = site.now_s
         self._deeds = defaultdict(Deeds)
-        self._keys, self._reads = set(), {}
-        self._may_last, self._may_be_replaced = set(), set()
-        self._increments_tried = self._texts = 0
+        self._keys = set()
+        self._reads = {}
+        self._may_last = set()
+        self._may_be_replaced = set()
+        self._increments_tried = 0
         self._winners = defaultdict(list)
-        self._tokens, self._singles = [], []
+        self._tokens = []
+        self._singles = []
         self._read_ended_s = {}
+        self._channel_errors = []
 
-    async def run(self, region, until_s):
-        rng, world = self._rng, self._globe.worlds[region]
+    def configure(self, options):
+        cluster = replace(options.cluster, bucket_types=TYPES)
+        return replace(super().configure(options), cluster=cluster)
+
+    async def set_up(self):
+        self._globe = self.site.globe
+        self._channels = ChannelClients(self._globe, self._channel_errors)
+        await self._channels.prepare()
+
+    async def prepare_round(self):
+        await self._globe.serving(*self.site.region_names)
+
+    async def run(self):
+        clients = map(self._run_in, self._globe.worlds)
+        await asyncio.gather(self._channels.run(self.site.round.has_ended), *clients)
+
+    async def _run_in(self, region):
+        rng = self.rng
+        world = self._globe.worlds[region]
         kinds = (self._write, self._single) * 3 + (
             self._increment,
             self._member,
             self._claim,
             self._resident,
         )
-        while self._now_s() < until_s:
+        while not self.site.round.has_ended.is_set():
             await asyncio.sleep(rng.expovariate(4))
             serving = [
                 name for name, one in world.machines.items() if one.is_serving and not one.is_paused
@@ -88,10 +131,10 @@ class Clients:
             is_filled = not world.node(at).view.regions.region_config.not_yet_served_prefixes
             try:
                 await request(at, self._deeds[region])
-                self.seen[f"requests{request.__name__.replace('_', ' ')}"] += 1
+                self.count(request.__name__.lstrip("_"))
                 failure = None
             except (DynamoError, ProcessDied) as error:
-                self.seen["requests failed"] += 1
+                self.count("failed")
                 failure = repr(error)
             read_ended_s = self._read_ended_s.pop(at, began_s)
             slowest_s = max(read_ended_s - began_s, self._now_s() - read_ended_s)
@@ -99,7 +142,7 @@ class Clients:
                 world.service.note(request.__name__.lstrip("_"), at, began_s, failure)
                 failure = failure or (slowest_s > LOCAL_S_MAX and f"it took {slowest_s:.3f} s")
                 if failure and self._must_succeed:
-                    self.broken.append(f"the link hinders {request.__name__} at {at}: {failure}")
+                    self.report("hindered", request.__name__, f"at {at}: {failure}")
 
     async def _time_separately(self, at, read):
         """Await the read that precedes a write, so that each has its own time limit."""
@@ -108,15 +151,14 @@ class Clients:
         return result
 
     def _text(self):
-        self._texts += 1
-        return f"t{self._texts}"
+        return f"t{self.new_number()}"
 
     def _key(self, kind, among):
-        return f"{kind}{int(self._now_s() / KEYS_IN_USE_S) + self._rng.randrange(among)}"
+        return f"{kind}{int(self._now_s() / KEYS_IN_USE_S) + self.rng.randrange(among)}"
 
     async def _write(self, at, deeds):
         """A put, delete or touch: blind, with a fresh context, or an older one from any region."""
-        globe, rng, key = self._globe, self._rng, cart(self._key("k", 3))
+        globe, rng, key = self._globe, self.rng, cart(self._key("k", 3))
         self._keys.add(key)
         fresh = await self._time_separately(at, globe.read(at, key))
         texts, context = rng.choice((fresh, fresh, self._reads.get(key, fresh), (set(), None)))
@@ -140,7 +182,7 @@ class Clients:
             await self._globe.put(at, cart(text), text)
             deeds.written[text] = self._now_s()
             return
-        text = self._singles.pop(self._rng.randrange(len(self._singles)))
+        text = self._singles.pop(self.rng.randrange(len(self._singles)))
         shown, context = await self._time_separately(at, self._globe.read(at, cart(text)))
         if shown:
             self._may_be_replaced.add(text)
@@ -157,9 +199,9 @@ class Clients:
         return {member.decode() for member in content.root.children} if content else set()
 
     async def _member(self, at, deeds):
-        is_removal = self._rng.random() < 0.4
+        is_removal = self.rng.random() < 0.4
         if is_removal and (members := await self._time_separately(at, self._members(at))):
-            self._may_be_replaced.add(text := self._rng.choice(sorted(members)))
+            self._may_be_replaced.add(text := self.rng.choice(sorted(members)))
             if (await self._globe.update(at, SET, Remove(Kind.SET, (text.encode(),)))).number:
                 deeds.replaced.setdefault(text, self._now_s())
         else:
@@ -172,14 +214,14 @@ class Clients:
         try:
             result = await self._globe.update(at, key, SetText(at.encode(), only_if="missing"))
         except BadRequest:
-            if self._claims in ("each", region):
+            if self.claims in ("each", region):
                 raise
             return
         if result.number:
-            self._winners[key, region if self._claims == "each" else ""].append(at)
+            self._winners[key, region if self.claims == "each" else ""].append(at)
 
     async def _resident(self, at, _deeds):
-        key, session = self._rng.choice(RESIDENT), SessionState()
+        key, session = self.rng.choice(RESIDENT), SessionState()
         _, context = await self._time_separately(at, self._globe.read(at, key, session))
         await self._globe.put(at, key, f"{MARKER} value", context, ttl_s=2, session=session)
 
@@ -195,10 +237,35 @@ class Clients:
             return
         text, token, region = self._tokens.pop()
         shown = await self._globe.shown(at, cart(text), SessionState.from_token(token))
-        if shown != {text} and not {region, at.rstrip("0123456789")} & self.sure_until_s.keys():
-            self.broken.append(f"{at} shows {shown} for the token of {text}")
+        if (
+            shown != {text}
+            and not {region, at.rstrip("0123456789")} & self.site.lost_regions.keys()
+        ):
+            self.report("token", text, f"{at} shows {shown}")
 
-    async def judge(self, region):
+    async def check(self):
+        site = self.site
+        await self._globe.serving(*site.region_names)
+        with suppress(TimeoutError):
+            await until(
+                lambda: not _unconverged_keys(site.worlds), within_s=CONVERGED_S_MAX, every_s=1
+            )
+        for key in _unconverged_keys(site.worlds):
+            self.report("converged", key, "the replicas differ, or the key stays dead")
+        for region in site.region_names:
+            await self._check_values(region)
+        for (key, _), winners in self._winners.items():
+            if len(winners) > 1:
+                self.report("winners", key, f"{winners} have won")
+        await self._channels.judge(site.region_names)
+        for text in self._channel_errors:
+            self.report("channels", "*", text)
+        if any(MARKER.encode() in stream for stream in self._globe.streams):
+            self.report("resident", "*", "resident data has crossed the link")
+        for world in site.worlds:
+            site.violations += world.service.broken_rules()
+
+    async def _check_values(self, region):
         """What was done in a lost region within its lag may count or not. All else must."""
         globe, at = self._globe, self._globe.worlds[region].names[0]
         shown = await self._members(at)
@@ -206,16 +273,36 @@ class Clients:
             shown |= await globe.shown(at, key)
         written, replaced, increments = set(), set(), 0
         for name, deeds in self._deeds.items():
-            until_s = self.sure_until_s.get(name, self._now_s())
+            until_s = self.site.lost_regions.get(name, self._now_s())
             written |= {text for text, at_s in deeds.written.items() if at_s < until_s}
             replaced |= {text for text, at_s in deeds.replaced.items() if at_s < until_s}
             increments += sum(at_s < until_s for at_s in deeds.increments)
         if back := (shown & replaced) | (shown - self._may_last):
-            self.broken.append(f"came back in {region}: {sorted(back)}")
+            self.report("resurrected", sorted(back), f"in {region}")
         if lost := written - self._may_be_replaced - shown:
-            self.broken.append(f"lost in {region}: {sorted(lost)}")
+            self.report("lost", sorted(lost), f"in {region}")
         if not increments <= (count := await globe.number(at, COUNTER)) <= self._increments_tried:
-            self.broken.append(
-                f"{region} counts {count}, of {increments} to {self._increments_tried}"
-            )
-        self.broken += [f"{all_} have won {key}" for key, all_ in self._winners.items() if all_[1:]]
+            tried = self._increments_tried
+            self.report("lost", COUNTER, f"{region} counts {count}, of {increments} to {tried}")
+
+
+def _unconverged_keys(worlds):
+    """The shared keys that are dead, are missing from a region, or have several states."""
+    digests = defaultdict(set)
+    holders = defaultdict(set)
+    dead = set()
+    for world in worlds:
+        for node in world.running_nodes():
+            for key, state in _shared_states(node):
+                digests[key].add(state_digest(key, state))
+                holders[key].add(world)
+                if is_dead(state, node.cluster_ms() + 10_000):
+                    dead.add(key)
+    unequal = {key for key in digests if len(digests[key]) > 1 or len(holders[key]) < len(worlds)}
+    return sorted(dead | unequal)
+
+
+def _shared_states(node):
+    for partition in range(node.ring.partitions):
+        for prefix in node.view.regions.region_config.prefixes:
+            yield from node.stores.objects.keys(partition, prefix, b"", 10_000)[0]

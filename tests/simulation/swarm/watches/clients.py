@@ -34,7 +34,7 @@ class WatchClient:
         is_slow: it stops reading at times, so events do not arrive when they are sent.
     """
 
-    def __init__(self, world, node, bucket, report, seen, *, bounds, is_slow):
+    def __init__(self, workload, node, bucket, *, bounds, is_slow):
         self.node = node
         self.bucket = bucket
         self.bounds = bounds
@@ -42,9 +42,8 @@ class WatchClient:
             name for name in NAMES if bounds.get("start", name) <= name <= bounds.get("end", name)
         ]
         self.is_slow = is_slow
-        self._world = world
-        self._report = report
-        self._seen = seen
+        self._world = workload.world
+        self._workload = workload
         self._connection = None
         self._reset()
 
@@ -86,7 +85,7 @@ class WatchClient:
             (transport.resume_reading if is_reading else transport.pause_reading)()
 
     def report(self, rule, text, name="*"):
-        self._report(rule, f"{self}: {text}", name)
+        self._workload.report(rule, name, f"{self}: {text}")
 
     def check_heartbeat(self):
         silent_s = self._world.loop.time() - self._heard_s
@@ -99,7 +98,7 @@ class WatchClient:
         self.check_heartbeat()
         self._heard_s = self._world.loop.time()
         for field in ("partial", "too_large", "expired", "primaries", "error"):
-            self._seen[f"watches: events with {field}"] += field in event
+            self._workload.count(f"events with {field}", int(field in event))
         if event.get("key") in {*NAMES} - {*self.names}:
             self.report("outside", "the key is not in the range", event["key"])
         if "unreachable" in event:
@@ -127,7 +126,7 @@ class WatchClient:
 
     def _on_state(self, name, event):
         state = State.of(event)
-        self._seen["watches: states"] += 1
+        self._workload.count("states")
         is_number = self.bucket.kind in ("counter", "hll")
         if not is_number and {*(state.content or ())} - self.bucket.written[name]:
             self.report("invented", f"nobody wrote {state.content}", name)

@@ -2,13 +2,30 @@
 
 import asyncio
 import itertools
-import json
 from typing import NamedTuple
 
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key
 from tests.simulation.support.watching import values_in
-from tests.simulation.swarm.watches.plans import LONG_TTLS_S, SHORT_TTL_S
+from tests.simulation.swarm.engine.ports import ask_http
+
+KINDS = {
+    "plain": {"allow_mult": False},
+    "siblings": {"allow_mult": True},
+    "strict": {"allow_mult": True, "sloppy_quorum": False},
+    "consistent": {"consistent": True},
+    "cache": {"allow_mult": False, "eviction": "allkeys-random"},
+    "counter": {"datatype": "counter"},
+    "set": {"datatype": "set"},
+    "large_set": {"datatype": "set"},
+    "gset": {"datatype": "gset"},
+    "hll": {"datatype": "hll"},
+    "map": {"datatype": "map"},
+}
+"""The properties that define each bucket type. A seed draws further ones."""
+
+SHORT_TTL_S = 2
+LONG_TTLS_S = (3000, 6000)
 
 CHANGING = tuple(f"k{number}" for number in range(6))
 PERMANENT = ("k-kept1", "k-kept2")
@@ -23,7 +40,6 @@ TTL_TOLERANCE_S = 400
 PADDING_BYTES = (10, 50_000, 50_000, 60_000, 70_000)
 HINTS_BY_READS = ("hinted_handoff", "hints_before_reads")
 REPAIRS_BY_READS = (*HINTS_BY_READS, "read_repair")
-JSON = {"Content-Type": "application/json"}
 
 
 class State(NamedTuple):
@@ -94,20 +110,19 @@ class WatchedBucket:
         was_restored: older values may have returned.
     """
 
-    def __init__(self, world, plan, kind, ask):
+    def __init__(self, workload, kind):
         self.kind = kind
         self.path = f"/types/{kind}/buckets/b"
         self.written = {name: set() for name in NAMES}
-        self.properties = plan.combination_of(kind).properties
+        self.properties = workload.combination_of(kind).properties
         self.keeps_permanent_keys = self.properties.get("eviction") != "allkeys-random"
-        if "wipe" in plan.causes and self._reads_one_replica:
+        if workload.site.loses_data and self._reads_one_replica:
             self.keeps_permanent_keys = False
         self.was_restored = False
         self._is_datatype = "datatype" in self.properties
-        self._world = world
-        self._plan = plan
-        self._ask = ask
-        self._rng = world.rng(f"writes/{kind}")
+        self._world = workload.world
+        self._workload = workload
+        self._rng = workload.site.new_rng("writes")
         self._numbers = itertools.count(1)
 
     @property
@@ -120,7 +135,7 @@ class WatchedBucket:
         A watch makes ordinary reads, so it is then no more current than they are. If reads do not
         have hints delivered, the primaries may also differ from a stand-in that the watch has read.
         """
-        settings = self._plan.settings.values
+        settings = self._workload.settings.values
         is_exposed = (
             self._reads_one_replica
             or self.properties.get("notfound_ok") is False
@@ -173,18 +188,18 @@ class WatchedBucket:
         return State.of(typed | {"clock": document["clock"]}) if "value" in typed else MISSING
 
     async def _get(self, node, path):
-        reply = await self._ask(node, "GET", f"{self.path}/{path}")
-        return json.loads(reply.body) if reply.status in (200, 404) else None
+        reply = await ask_http(node, "GET", f"{self.path}/{path}")
+        return reply.json if reply.status in (200, 404) else None
 
     async def write(self, node, name, query=""):
         """Replace or extend what a read returns. Returns whether the write was acknowledged."""
         if self._is_datatype:
             return await self._update_datatype(node, name, query)
         read = await self._get(node, f"keys/{name}/versions") or {}
-        padding = self._rng.choice(PADDING_BYTES) if self._plan.has_slow_readers else 0
+        padding = self._rng.choice(PADDING_BYTES) if self._workload.has_slow_readers else 0
         value = f"{self._new_value(name)} {'x' * padding}"
-        body = json.dumps({"value": value, "context": read.get("context")}).encode()
-        reply = await self._ask(node, "PUT", f"{self.path}/keys/{name}/versions{query}", JSON, body)
+        body = {"value": value, "context": read.get("context")}
+        reply = await ask_http(node, "PUT", f"{self.path}/keys/{name}/versions{query}", {}, body)
         return reply.status == 200
 
     def _new_value(self, name):
@@ -201,14 +216,13 @@ class WatchedBucket:
             operation = {"update": {"members_set": {"add": self._new_value(name)}}}
         else:
             operation = {"add": self._new_value(name)}
-        body = json.dumps(operation).encode()
-        reply = await self._ask(node, "POST", f"{self.path}/datatypes/{name}{query}", JSON, body)
+        reply = await ask_http(node, "POST", f"{self.path}/datatypes/{name}{query}", {}, operation)
         return reply.status in (200, 204)
 
     async def delete(self, node, name):
         if context := (await self._get(node, f"keys/{name}/versions") or {}).get("context"):
             headers = {"X-Riak-Vclock": context}
-            await self._ask(node, "DELETE", f"{self.path}/keys/{name}", headers)
+            await ask_http(node, "DELETE", f"{self.path}/keys/{name}", headers)
 
     async def keep_changing(self, name, nodes, for_s):
         """Change a key a few times, through any of these nodes."""
@@ -220,11 +234,11 @@ class WatchedBucket:
                 return
             node = rng.choice(nodes)
             ttl_s = rng.choice((SHORT_TTL_S, SHORT_TTL_S, *LONG_TTLS_S))
-            actions = ["write"] * 3 + ["delete"] + ["expire", "touch"] * self._plan.has_expiry
+            actions = ["write"] * 3 + ["delete"] + ["expire", "touch"] * self._workload.has_expiry
             action = rng.choice(actions)
             if action == "delete":
                 await self.delete(node, name)
             elif action == "touch":
-                await self._ask(node, "POST", f"{self.path}/keys/{name}/touch?ttl_s={ttl_s}")
+                await ask_http(node, "POST", f"{self.path}/keys/{name}/touch?ttl_s={ttl_s}")
             else:
                 await self.write(node, name, f"?ttl_s={ttl_s}" if action == "expire" else "")

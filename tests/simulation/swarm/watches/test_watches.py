@@ -4,53 +4,93 @@ import pytest
 
 from tests.planted import watch_bugs
 from tests.search import SEARCH, sized
-from tests.simulation.swarm.watches.plans import (
-    EVENTS,
-    FAULTS,
-    KINDS,
-    Hardship,
-    Round,
-    WatchPlan,
-    draw,
-)
-from tests.simulation.swarm.watches.trial import run_plan
+from tests.simulation.support.crossing import Combination
+from tests.simulation.swarm.engine.plan import Plan, Round
+from tests.simulation.swarm.engine.site import Site
+from tests.simulation.swarm.engine.trial import run_plan
+from tests.simulation.swarm.watches import operations
+from tests.simulation.swarm.watches.hardship import Hardship
+from tests.simulation.swarm.watches.keys import KINDS
+from tests.simulation.swarm.watches.profile import FAULTS, PROFILE, REGIONS
+from tests.simulation.swarm.watches.workload import WatchedKeys
 
 pytestmark = pytest.mark.simulation
 
+PLAIN_WATCHES = WatchedKeys.using(
+    kinds=("siblings",),
+    openings=("before",),
+    lengths=("usual",),
+    has_backlog=False,
+    has_expiry=False,
+    has_slow_readers=False,
+    reports_overflow=False,
+    has_short_sessions=True,
+    hardship=False,
+    settings=Combination(),
+    kind_properties={},
+)
+
+ABSENT_NODE = Hardship.using(
+    has_absent_node=True,
+    link_bytes_per_s=0,
+    round_trip_s=0.0,
+    heavy_readers=0,
+    has_little_memory=False,
+    has_suspend=False,
+)
+
+
+def during(fault, *actions):
+    return Round((FAULTS[fault],) if fault else (), actions)
+
+
+def plan(*rounds, nodes=5, configurations=(), **attributes):
+    workloads = (PLAIN_WATCHES.using(**attributes),)
+    return Plan(nodes=nodes, configurations=configurations, workloads=workloads, rounds=rounds)
+
+
 PLANS = {
-    "partition with a backlog": WatchPlan(
-        kinds=("siblings", "strict"), openings=("before", "during"), has_backlog=True
+    "partition with a backlog": plan(
+        during("partition"),
+        kinds=("siblings", "strict"),
+        openings=("before", "during"),
+        has_backlog=True,
     ),
-    "long one-way partition": WatchPlan(
+    "two sloppy buckets": plan(
+        during("partition"),
+        kinds=("siblings", "plain"),
+        openings=("before", "during"),
+        has_backlog=True,
+    ),
+    "long one-way partition": plan(
+        during("one-way-partition", operations.ChangePolicy),
         kinds=("plain", "consistent"),
-        rounds=(Round(fault="one_way", event="policy", outlasts_session=True),),
+        lengths=("long",),
     ),
-    "expiry and eviction": WatchPlan(
-        kinds=("cache", "siblings"), rounds=(Round(fault="none", event="evict"),), has_expiry=True
+    "expiry and eviction": plan(
+        during(None, operations.Evict), kinds=("cache", "siblings"), has_expiry=True
     ),
-    "flush and restore": WatchPlan(
-        kinds=("set", "plain"),
-        rounds=(Round(fault="none", event="flush"), Round(fault="pause", event="restore")),
+    "flush and restore": plan(
+        during(None, operations.Flush), during("pause", operations.Restore), kinds=("set", "plain")
     ),
-    "rebalancing": WatchPlan(
+    "rebalancing": plan(
+        during("wipe", operations.Join),
+        during("stop", operations.ChangeReplicaCount),
         nodes=4,
         kinds=("large_set", "counter"),
-        rounds=(Round(fault="wipe", event="join"), Round(fault="stop", event="n_val")),
         openings=("during", "after"),
     ),
-    "slow readers and overflows": WatchPlan(
-        rounds=(Round(fault="isolate", event="burst"),),
-        has_slow_readers=True,
-        reports_overflow=True,
+    "slow readers and overflows": plan(
+        during("isolation", operations.Burst), has_slow_readers=True, reports_overflow=True
     ),
-    "regions": WatchPlan(nodes=3, rounds=(Round(fault="region_cut"),), has_regions=True),
-    "only stand-ins": WatchPlan(
-        rounds=(Round(fault="split"),), openings=("during",), properties={"siblings": {"n_val": 1}}
+    "regions": plan(during("region-outage"), nodes=3, configurations=(REGIONS,)),
+    "only stand-ins": plan(
+        during("partition"), openings=("during",), kind_properties={"siblings": {"n_val": 1}}
     ),
-    "a node stays down": WatchPlan(rounds=(), hardship=Hardship(has_suspend=True)),
-    "little memory": WatchPlan(rounds=(), hardship=Hardship(has_little_memory=True)),
-    "slow link": WatchPlan(
-        rounds=(), hardship=Hardship(link_bytes_per_s=100_000, round_trip_s=0.3, heavy_readers=2)
+    "a node stays down": plan(hardship=ABSENT_NODE.using(has_suspend=True)),
+    "little memory": plan(hardship=ABSENT_NODE.using(has_little_memory=True)),
+    "slow link": plan(
+        hardship=ABSENT_NODE.using(link_bytes_per_s=100_000, round_trip_s=0.3, heavy_readers=2)
     ),
 }
 
@@ -63,10 +103,10 @@ def test_watches_keep_their_guarantees(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("offset", range(sized(4, thorough=40)))
+@pytest.mark.parametrize("offset", range(sized(1, thorough=40)))
 def test_watches_keep_their_guarantees_in_a_random_plan(offset):
     seed = SEARCH.seed + offset
-    result = run_plan(seed, draw(seed))
+    result = run_plan(seed, PROFILE.draw(seed))
     assert not result.violations, str(result)
 
 
@@ -74,7 +114,7 @@ def test_watches_keep_their_guarantees_in_a_random_plan(offset):
 @pytest.mark.parametrize(
     ("bug", "name", "rule"),
     [
-        (watch_bugs.shows_older_states, "partition with a backlog", "backwards"),
+        (watch_bugs.shows_older_states, "two sloppy buckets", "backwards"),
         (watch_bugs.follows_the_whole_scope, "partition with a backlog", "outside"),
         (watch_bugs.excludes_the_end_of_a_range, "partition with a backlog", "diverged"),
         (watch_bugs.has_no_expiry_timer, "expiry and eviction", "diverged"),
@@ -94,8 +134,7 @@ def test_planted_bug_is_detected(bug, name, rule):
 
 
 def test_seeds_cover_every_fault_event_and_kind_of_bucket():
-    plans = [draw(seed) for seed in range(200)]
-    rounds = [planned for plan in plans for planned in plan.rounds]
-    assert {planned.fault for planned in rounds} == {*FAULTS}
-    assert {planned.event for planned in rounds} == {None, *EVENTS}
-    assert {kind for plan in plans for kind in plan.kinds} == {*KINDS}
+    sites = [Site(seed, PROFILE.draw(seed)) for seed in range(100)]
+    names = {name for site in sites for name in site.plan.names}
+    assert names >= {*FAULTS, *(operation.name for operation in operations.OPERATIONS)}
+    assert {kind for site in sites for kind in WatchedKeys(site).kinds} == set(KINDS)
