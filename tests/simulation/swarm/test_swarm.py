@@ -22,7 +22,7 @@ from tests.simulation.swarm.cluster.nemesis import (
     TIME,
 )
 from tests.simulation.swarm.cluster.plans import draw
-from tests.simulation.swarm.cluster.trial import Result
+from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.keys.plans import EVENTS
 from tests.simulation.swarm.runner import (
     Campaign,

@@ -13,7 +13,7 @@ from dynamo.core.cluster.lineage import Lineage
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.actors.dots import DotChecker
 from tests.simulation.swarm.actors.events import EVENTS, Operator
-from tests.simulation.swarm.cluster.trial import Result
+from tests.simulation.swarm.engine.result import Result
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,12 +69,9 @@ async def _run(world, plan):
         world.trace.note_readable_event(f"{event} of {name}")
         await getattr(operator, event)(name)
         await operator.write()
-    return Result(
+    return Result.of(
+        world,
         violations=operator.violations,
-        digest=world.trace.digest(),
-        trace=str(world.trace),
         seen=Counter(f"actor event: {event}" for event in plan.events) + world.sum_counters(),
         troubles=len(plan.events),
-        callbacks=world.loop.callbacks_run,
-        virtual_s=world.loop.time(),
     )

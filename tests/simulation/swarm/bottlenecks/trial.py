@@ -31,8 +31,9 @@ from tests.simulation.swarm.bottlenecks.plans import (
 )
 from tests.simulation.swarm.bottlenecks.readers import Readers
 from tests.simulation.swarm.bottlenecks.small_writes import SmallWrites
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result
+from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
+from tests.simulation.swarm.engine.result import Result
 from tests.support.http_client import PLAIN
 
 SLOW_NODE = "n3"
@@ -148,14 +149,11 @@ class _Trial:
         world.machines[SLOW_NODE].stall_s = lambda: plan.commit_s
         if await self._repair() and await self._settle():
             await self._check_values()
-        return Result(
+        return Result.of(
+            world,
             violations=self._violations + world.stalls.broken_rules(),
-            digest=world.trace.digest(),
-            trace=str(world.trace),
             seen=self._seen + world.sum_counters(),
             troubles=1 + len(plan.events),
-            callbacks=world.loop.callbacks_run,
-            virtual_s=world.loop.time(),
         )
 
     # -- before the bottleneck ---------------------------------------------------------------------

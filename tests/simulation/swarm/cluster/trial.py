@@ -169,10 +169,9 @@ async def run_plan_in_world(world: World, seed: int, plan: Plan) -> Result:
     violations = violations or world.stalls.broken_rules()
     for violation in violations:
         world.trace.note_readable_event(str(violation))
-    return Result(
+    return Result.of(
+        world,
         violations=violations,
-        digest=world.trace.digest(),
-        trace=str(world.trace),
         seen=_seen(world, history, nemesis)
         + _changes_seen(operators)
         + reshaper.counts
@@ -185,8 +184,6 @@ async def run_plan_in_world(world: World, seed: int, plan: Plan) -> Result:
         + accidents.counts
         + world.service.counts,
         troubles=nemesis.counts.total(),
-        callbacks=world.loop.callbacks_run,
-        virtual_s=world.loop.time(),
     )
 
 

@@ -20,10 +20,10 @@ from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key, encode_key
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.scenario import in_world
-from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.conditions.clients import with_bucket_types
 from tests.simulation.swarm.conditions.http_ports import HttpPorts, path_of
 from tests.simulation.swarm.conditions.races import ALWAYS_WRITABLE, RACE_TYPES
+from tests.simulation.swarm.engine.result import Result
 
 NODES = 5
 NON_PRIMARY = 3
@@ -103,14 +103,11 @@ async def _run(world, races):
             violations.append(Violation(rule="winners", key=key.key.decode(), text=evidence))
         if set(statuses) == {412}:
             violations.append(Violation(rule="progress", key=key.key.decode(), text=evidence))
-    return Result(
+    return Result.of(
+        world,
         violations=violations,
-        digest=world.trace.digest(),
-        trace=str(world.trace),
         seen=seen + world.sum_counters(),
         troubles=len(races),
-        callbacks=world.loop.callbacks_run,
-        virtual_s=world.loop.time(),
     )
 
 

@@ -34,6 +34,17 @@ class Result:
     callbacks: int
     virtual_s: float
 
+    @classmethod
+    def of(cls, world, **fields) -> "Result":
+        """The result of a simulation that has just ended."""
+        return cls(
+            digest=world.trace.digest(),
+            trace=str(world.trace),
+            callbacks=world.loop.callbacks_run,
+            virtual_s=world.loop.time(),
+            **fields,
+        )
+
     @property
     def broken_rules(self) -> set[str]:
         return {violation.rule for violation in self.violations}

@@ -109,15 +109,12 @@ class _Trial:
                     await self._run_round(faults, operations)
                 await self._check()
                 site.cancel_background_tasks()
-        return Result(
+        return Result.of(
+            world,
             violations=site.violations,
-            digest=world.trace.digest(),
-            trace=str(world.trace),
             seen=site.seen + world.sum_counters(),
             met=frozenset(self._met),
             troubles=len(site.faults),
-            callbacks=world.loop.callbacks_run,
-            virtual_s=world.loop.time(),
         )
 
     async def _supervise(self):

@@ -16,7 +16,8 @@ from dynamo.features.redis.api.databases import DATABASES
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result
+from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
+from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.guards.clients import CLIENTS, SLOPPY_DATABASE, TYPES
 from tests.simulation.swarm.guards.triggers import Triggers
 
@@ -58,14 +59,11 @@ async def _run(world, plan):
         for client in clients:
             await client.judge()
     violations = [violation for client in clients for violation in client.violations]
-    return Result(
+    return Result.of(
+        world,
         violations=violations or world.stalls.broken_rules(),
-        digest=world.trace.digest(),
-        trace=str(world.trace),
         seen=sum((client.counts for client in clients), Counter([f"trigger {plan.trigger}"])),
         troubles=len(plan.victims),
-        callbacks=world.loop.callbacks_run,
-        virtual_s=world.loop.time(),
     )
 
 

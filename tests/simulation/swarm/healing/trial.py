@@ -22,8 +22,8 @@ from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.upgrades import levels, upgrade
 from tests.simulation.swarm.cluster.plans import SLOW_READ_S
-from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
+from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.grace.clients import LargeValues
 from tests.simulation.swarm.healing.clients import HealingClient
 from tests.simulation.swarm.healing.delays import BACKLOG_BUCKET, BACKLOG_KEYS, DelayCheck
@@ -126,14 +126,11 @@ class _Trial:
             await self._listings.check_with_full_disks()
         found = [violation for client in self._clients for violation in client.violations]
         found += self._delays.violations + self._listings.violations
-        return Result(
+        return Result.of(
+            world,
             violations=self._violations + found + world.stalls.broken_rules(),
-            digest=world.trace.digest(),
-            trace=str(world.trace),
             seen=self._seen + world.sum_counters(),
             troubles=len(self._plan.rounds),
-            callbacks=world.loop.callbacks_run,
-            virtual_s=world.loop.time(),
         )
 
     async def _start_cluster(self):

@@ -7,6 +7,7 @@ from chaos.simulation.front_ends import HTTP_PORT, REDIS_PORT
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from tests.support.http_client import HttpClient
+from tests.support.redis_client import encode_command
 
 
 class Outcome(NamedTuple):
@@ -76,14 +77,14 @@ class RedisProtocol:
 
     async def prepare(self, reader, writer):
         if self._database != "0":
-            writer.write(_encode_command("SELECT", self._database))
+            writer.write(encode_command("SELECT", self._database))
             assert await self._read_outcome(reader) == Outcome()
 
     def encode(self, operation, names, value):
         if operation == "put":
-            return b"".join(_encode_command("SET", name, value) for name in names)
+            return b"".join(encode_command("SET", name, value) for name in names)
         command = "GET" if operation == "get" else "DEL"
-        return b"".join(_encode_command(command, name) for name in names)
+        return b"".join(encode_command(command, name) for name in names)
 
     async def read_outcomes(self, reader, _writer, count):
         return [await self._read_outcome(reader) for _ in range(count)]
@@ -95,11 +96,6 @@ class RedisProtocol:
         if line.startswith("$") and line != "$-1":
             await reader.readexactly(int(line[1:]) + 2)
         return Outcome()
-
-
-def _encode_command(*words):
-    arguments = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-    return f"*{len(words)}\r\n{arguments}".encode()
 
 
 PROTOCOL_CLASSES = {"http": HttpProtocol, "redis": RedisProtocol}

@@ -15,7 +15,7 @@ from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.scenario import in_world
-from tests.simulation.swarm.cluster.trial import Result
+from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.neighbours.clients import NODE, ApplicationClient, JobClient
 from tests.simulation.swarm.neighbours.plans import PROTOCOLS
 from tests.simulation.swarm.neighbours.polling import pollable_connections
@@ -154,12 +154,9 @@ class _Trial:
         violations = self._writes.violations() + self._releases.violations()
         for client in self._clients:
             violations += client.violations
-        return Result(
+        return Result.of(
+            world,
             violations=violations,
-            digest=world.trace.digest(),
-            trace=str(world.trace),
             seen=self._seen,
             troubles=len(self._plan.faults),
-            callbacks=world.loop.callbacks_run,
-            virtual_s=world.loop.time(),
         )

@@ -26,7 +26,7 @@ from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import convergence_problems, tombstones
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
-from tests.simulation.swarm.cluster.trial import Result
+from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.ordering.events import ClusterEvents
 from tests.simulation.swarm.ordering.keys import JudgedKey, configure_databases
 from tests.simulation.swarm.ordering.messages import FaultyMessages
@@ -79,14 +79,11 @@ class OrderingTrial:
         violations += self._sequences.violations + world.stalls.broken_rules()
         counts = [self._counts, self._messages.counts, self._sequences.counts]
         counts += [key.counts for key in self._all_keys]
-        return Result(
+        return Result.of(
+            world,
             violations=[one for key in self._all_keys for one in key.violations] + violations,
-            digest=world.trace.digest(),
-            trace=str(world.trace),
             seen=sum(counts, world.sum_counters()),
             troubles=self._counts.total() + self._messages.counts.total(),
-            callbacks=world.loop.callbacks_run,
-            virtual_s=world.loop.time(),
         )
 
     async def _prepare(self):

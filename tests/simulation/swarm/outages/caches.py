@@ -13,8 +13,8 @@ import math
 
 from chaos.checkers.recordings.values import make_incompressible_text
 from tests.simulation.swarm.checkers.knowledge import ERROR_S
+from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.engine.part import OneOf
-from tests.simulation.swarm.parts.configurations import BAD_DISK_ERRORS
 from tests.simulation.swarm.workloads.application import Application
 
 DISK_BYTES = 2 * 2**20

@@ -23,7 +23,8 @@ from tests.simulation.support.restoring import restore_backups, take_backups
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.support.upgrades import at_previous_level, levels, upgrade
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result
+from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
+from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.ordering.messages import FaultyMessages
 from tests.simulation.swarm.transactions.clients import Clients
 from tests.simulation.swarm.transactions.events import TransactionEvents
@@ -98,14 +99,11 @@ class TransactionTrial:
         violations += await lasting_wrong_chunks(world) + world.stalls.broken_rules()
         counts = [self.counts, self._messages.counts, self._stalls.counts]
         counts += [group.counts for group in self.groups]
-        return Result(
+        return Result.of(
+            world,
             violations=violations,
-            digest=world.trace.digest(),
-            trace=str(world.trace),
             seen=sum(counts, world.sum_counters()),
             troubles=len(plan.events) + self._messages.counts.total(),
-            callbacks=world.loop.callbacks_run,
-            virtual_s=world.loop.time(),
         )
 
     async def _enable_eviction(self):
