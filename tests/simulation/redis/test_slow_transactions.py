@@ -10,6 +10,7 @@ import pytest
 from chaos.simulation.application import application
 from chaos.simulation.front_ends import REDIS_PORT, serve_clients
 from chaos.simulation.links import Cut
+from chaos.simulation.world import until
 from dynamo.core.ids import Key
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.server.set_runs import KEYS_MIN
@@ -158,6 +159,24 @@ def test_slow_node_does_not_delay_a_transaction_on_other_nodes_keys():
             assert await redis(world, "n1", f"MSET {next(names)} 1 {next(names)} 1") == ["OK"]
             assert world.loop.time() < began_s + 1
             await asyncio.sleep(0.5)
+
+
+def test_transactions_of_a_lagging_node_do_not_make_those_of_other_nodes_fail():
+    @story()
+    async def _(world, first, second, slow):
+        async def keep_transferring():
+            while True:
+                await send(world, slow, *TRANSFER)
+
+        for name in first, second:
+            world.network.link(name, slow).base_s = world.network.link(slow, name).base_s = 0.4
+        await until(lambda: slow in world.node(first).view.lagging, within_s=20)
+        rivals = [asyncio.create_task(keep_transferring()) for _ in range(2)]
+        for node in (first, second) * 5:
+            await asyncio.sleep(1.3)
+            assert not isinstance((await send(world, node, *TRANSFER))[-1], Error)
+        for rival in rivals:
+            rival.cancel()
 
 
 def test_transaction_that_waits_for_an_unavailable_key_does_not_block_its_other_keys():

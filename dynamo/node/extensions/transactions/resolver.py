@@ -39,6 +39,9 @@ RESOLVING_MAX: Final = 256
 BLOCKED_S: Final = 3 * SWEEP_PAUSE_S
 """How long a transaction is reported as blocked after the last failure to resolve it."""
 
+LAGGING_MS_MAX: Final = 1000
+"""How long a lagging driver may hold a lock that another request needs."""
+
 LOST_RECORD_MS: Final = 600_000
 """How long a lock stays while its record is lost, in case the disks with that record return."""
 
@@ -116,7 +119,7 @@ class LockResolver(Part):
         began_s = clock_s()
         obstacle = "the commit record cannot be read"
         try:
-            if lock.driver and await self._liveness.is_active(NodeId(lock.driver), lock.attempt_id):
+            if await self._should_wait_for_driver(lock):
                 await asyncio.sleep(lock.timeout_ms / 1000)  # before the next question
                 return
             if lock.driver and not lock.slot:  # `TransactionAttempt._apply` relies on this pause
@@ -130,6 +133,14 @@ class LockResolver(Part):
             self._record_failure(lock.attempt_id, f"{obstacle}: {error}")
         finally:
             self._resolving.discard((key, lock.attempt_id))
+
+    async def _should_wait_for_driver(self, lock: Lock) -> bool:
+        """A lagging driver would hold its keys for longer than the other nodes' clients wait."""
+        driver = NodeId(lock.driver)
+        is_lagging = driver in self._view.lagging and driver != self._view.me
+        if not driver or (is_lagging and self._time.now_ms() > lock.at_ms + LAGGING_MS_MAX):
+            return False
+        return await self._liveness.is_active(driver, lock.attempt_id)
 
     async def decide(self, key: Key, lock: Lock, until_s: float) -> Sequence[Operation]:
         """Abort the lock's attempt unless it has committed. Returns the update that unlocks."""
