@@ -13,6 +13,8 @@ import math
 from dataclasses import dataclass, field
 from itertools import combinations
 
+from dynamo.core.buckets.property_settings import slots_bucket
+from dynamo.core.cluster.levels import LOCKED_WRITES_LEVEL
 from dynamo.core.ids import Key, encode_key
 
 DETECTION_S = 5.0
@@ -47,6 +49,7 @@ class Request:
         round_trips: how many sequential round trips between nodes it may need without rivals.
         needs_space: whether it may fail while a workload fills the disks.
         replica_sets: the primaries of its keys. A key that is moving has several sets.
+        record_sets: the replicas of a transaction's record, if they are not those of a key.
         outsiders: the nodes that own no ring partition yet, and so are not healthy stand-ins.
         spare: how many replicas the quorum of its bucket's `n_val` can do without.
         failure: why it was not served; empty if it was.
@@ -63,6 +66,7 @@ class Request:
     began_s: float = 0.0
     ended_s: float = math.inf
     replica_sets: set[frozenset[str]] = field(default_factory=set)
+    record_sets: set[frozenset[str]] = field(default_factory=set)
     outsiders: set[str] = field(default_factory=set)
     spare: float = math.inf
     is_moving: bool = False
@@ -75,6 +79,7 @@ class GuaranteeTable:
     def __init__(self, site):
         self._site = site
         self._transactions = []
+        self._abandoned_s = {}  # by key: when a failed transaction may have left a lock on it
 
     def begin(self, request):
         request.began_s = self._site.now_s()
@@ -99,6 +104,11 @@ class GuaranteeTable:
                 self._report("unavailable", request, faults)
         if not failure and self._is_in_minority(request, faults):
             self._report("minority", request, faults)
+        for key in request.keys:
+            if failure and request.is_transaction:
+                self._abandoned_s[key] = request.ended_s
+            elif not failure and self._abandoned_s.get(key, math.inf) < request.began_s:
+                del self._abandoned_s[key]
 
     def _locate(self, request):
         world = self._site.world_of(request.node)
@@ -113,6 +123,11 @@ class GuaranteeTable:
             request.replica_sets.update(map(frozenset, preference.replica_sets))
             if len(preference.primaries) == n:  # a higher `n_val` applies before its move begins
                 request.replica_sets.add(frozenset(preference.primaries))
+            if request.is_transaction and node.view.level < LOCKED_WRITES_LEVEL:
+                # The previous release keeps the record under the bucket type `redis`.
+                record_n = node.view.properties.properties_of(slots_bucket(0)).n_val
+                record = node.view.preference_list(encode_key(key), record_n)
+                request.record_sets.add(frozenset(record.primaries))
             request.spare = min(request.spare, (n - 1) // 2)
             request.is_moving |= len(preference.replica_sets) > 1
 
@@ -153,7 +168,7 @@ class GuaranteeTable:
         site = self._site
         names = site.world_of(request.node).names
         staying = set(names) - site.leaving - request.outsiders
-        for replicas in request.replica_sets:
+        for replicas in request.replica_sets | request.record_sets:
             candidates = replicas if request.needs is Needs.MAJORITY else staying
             size = max(len(replicas) // 2 + 1, len(replicas) - request.spare)
             if request.needs is Needs.ALL_BUT_ONE:
@@ -206,8 +221,10 @@ class GuaranteeTable:
     def _round_trips(self, request):
         """Transactions on the same key run one after another, and other requests wait for them."""
         total = request.round_trips
-        release_s = TRANSACTION_ROUND_TRIPS * self._site.round_trip_s
-        for rival in self._rivals(request, request.began_s - release_s):
+        since_s = request.began_s - TRANSACTION_ROUND_TRIPS * self._site.round_trip_s
+        if any(self._abandoned_s.get(key, math.inf) < since_s for key in request.keys):
+            total += TRANSACTION_ROUND_TRIPS  # the first request to find the lock resolves it
+        for rival in self._rivals(request, since_s):
             has_committed = rival.ended_s <= request.began_s and not rival.failure
             total += RELEASE_ROUND_TRIPS if has_committed else TRANSACTION_ROUND_TRIPS
         return total
