@@ -7,7 +7,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
-from dynamo.errors import StorageError
+from dynamo.errors import ChunksMissing, StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkStoreContext, KeyChunks, Roots
 from dynamo.storage.chunks.rows import chunk_row_prefix
@@ -136,6 +136,7 @@ class ChunkStore(DerivedTable):
                 ]
             )
         planned: _Planned = []
+        missing: list[ChunksMissing] = []
         for change in changes:
             after = (
                 root_chunk_ids_in_encoded(change.after)
@@ -148,11 +149,20 @@ class ChunkStore(DerivedTable):
             is_unknown = change.before is UNREAD and self._has_rows(change.storage_key)
             if after or before or is_unknown or change.storage_key in self.busy:
                 chunks = self.chunks_at(change.storage_key)
-                planned.append(
-                    (chunks, own := chunks.plan_batch_for_roots(before, after), is_unknown)
-                )
+                try:
+                    own = chunks.plan_batch_for_roots(before, after)
+                except ChunksMissing as error:
+                    if not self.engine.steps.may_restart:
+                        raise
+                    # The caller may store the keys one by one, and cannot restart after the first
+                    # commit. So the pages of the remaining keys must be loaded now.
+                    missing.append(error.with_traceback(None))
+                    continue
+                planned.append((chunks, own, is_unknown))
                 own.is_removal = isinstance(batch, RemovalBatch)
                 batch += chunks.engine_operations(own)
+        if missing:
+            raise missing.pop(0)
         return partial(self._on_queued, planned) if planned else None
 
     def _has_rows(self, storage_key: bytes) -> bool:

@@ -190,6 +190,31 @@ async def test_chunk_referenced_from_wrong_slot_is_rejected():
         schedule.chunks.plan_batch_for_roots([], [chunk_id_of(root)])
 
 
+async def test_rejected_batch_has_loaded_the_chunk_pages_of_its_later_keys():
+    engine = MemoryEngine(SimulatedDisk())
+    objects = ObjectStore(engine, lambda _: 0, random.Random(1))
+    incomplete_key, key = (encode_key(Key(b"t", b"b", name)) for name in (b"a", b"b"))
+    fields = {b"%d" % number: b"old" for number in range(64)}
+    old, old_chunks = chunked_hash(fields)
+    new, new_chunks = chunked_hash(fields | {b"0": b"new"}, after=old)
+    incomplete, _ = chunked_hash(dict.fromkeys(fields, b"elsewhere"))
+    objects.chunks.cache.receive(old_chunks.values())
+    stored = asyncio.Event()
+    objects.merge(key, encode_siblings(old), lambda _error: stored.set())
+    await stored.wait()
+    objects.chunks.cache.__init__()
+    objects.chunks.cache.receive(new_chunks[one] for one in new_chunks.keys() - old_chunks.keys())
+    engine.set_cold(True)
+    engine.cache.evict_all()
+    states = [(incomplete_key, encode_siblings(incomplete)), (key, encode_siblings(new))]
+    with pytest.raises(ChunksMissing):
+        await engine.steps.run(objects.merge_batch, states, ignore)
+    stalls = []
+    engine.on_stall = stalls.append
+    objects.merge(*states[1], ignore)
+    assert Table.CHUNKS not in stalls
+
+
 async def test_large_members_are_stored_and_freed_in_slices():
     schedule, sizes = Schedule(1), []
     engine, key = schedule.engine, schedule.key
