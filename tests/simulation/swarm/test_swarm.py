@@ -74,7 +74,7 @@ FEW_SEEDS = (0, 1, pytest.param(2, marks=pytest.mark.slow))
 
 FRESH_CPU_S = 300.0
 
-SHORT_SEEDS = (1136, 1816, 2393, 2917, 3474, 1197, 4885, 4689, 70003, 3068, 1005, 5152, 13)
+SHORT_SEEDS = (1136, 1816, 2393, 2917, 3474, 1197, 4885, 4689, 3408, 3068, 1005, 5152, 13)
 """Quick ones that have come upon most of `SOMETIMES` together. Others follow if they miss any."""
 
 FURTHER_SEEDS_MAX = 100
