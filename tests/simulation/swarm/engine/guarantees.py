@@ -95,7 +95,7 @@ class GuaranteeTable:
         faults = site.faults_between(request.began_s - DETECTION_S, request.ended_s)
         if request.needs is not Needs.ALL_REGIONS:
             world = site.world_of(request.node)
-            faults = [fault for fault in faults if fault.world is world and fault.is_in_cluster]
+            faults = [fault for fault in faults if fault.affects(world)]
         if exemption := self._exemption(request, faults):
             site.seen[f"not guaranteed: {exemption}"] += 1
         else:

@@ -79,6 +79,10 @@ class Fault(Part):
         """It stays the same if the region is added or removed during the fault."""
         return super().world
 
+    def affects(self, world):
+        """Whether it can disturb the requests within a cluster."""
+        return self.is_in_cluster and world is self.world
+
     def responsive_from(self, node):
         """The healthy nodes that `node` reaches promptly during the fault, including itself."""
         healthy = set(self.world.names) - self.unhealthy
@@ -507,6 +511,10 @@ class LostMessages(Fault):
     name = "lost-messages"
     duration_s = OneOf(1.5, 4.0)
     is_steady = False
+
+    def affects(self, world):
+        """It patches the nodes of every region."""
+        return True
 
     def installed(self):
         self._messages = FaultyMessages()
