@@ -2,14 +2,11 @@
 
 # ruff: noqa: ASYNC240  the files are tiny
 
-import asyncio
 import gzip
 import io
-import itertools
 import os
 import re
 import shlex
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -17,7 +14,6 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from dynamo.cli import main
-from dynamo.client.client import Client
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.errors import NotReady
 from dynamo.features.dumps.commands import dump_requests, restore_pages
@@ -27,12 +23,8 @@ from dynamo.features.dumps.node.dump_restorer import DumpRestorer
 from dynamo.features.dumps.rules.contents import BucketEntry, DumpCursor, DumpGaps
 from dynamo.node.extensions.coverage import scans
 from dynamo.system.times import format_time
-from tests.support.http_client import serving
-from tests.unit.http.nodes import STARTED_AT_MS, running
-
-NAMES = {f"k{number}" for number in range(12)}
-FOUNDING_TIMES_MS = itertools.count(STARTED_AT_MS)
-DUMP, PARTIAL = Path("a.dump"), Path("a.dump.partial")
+from tests.unit.commands.dump_nodes import DUMP, NAMES, PARTIAL, served
+from tests.unit.http.nodes import STARTED_AT_MS
 
 
 def ttls_s_of(node):
@@ -51,40 +43,6 @@ def small_and_quick(monkeypatch, tmp_path):
 class Pipe(io.BytesIO):
     def seekable(self):
         return False
-
-
-class Served:
-    def __init__(self, node, url, client):
-        self.node, self.url, self.bucket = node, url, client.bucket("b")
-
-    async def run(self, *words, **how):
-        invoke = CliRunner(env={"DYNAMO_NODES": self.url}).invoke
-        return await asyncio.to_thread(invoke, main, words, catch_exceptions=False, **how)
-
-    async def names(self):
-        return {name async for name in self.bucket.list_keys()}
-
-    def fail_pages(self, *, after, times):
-        page, verdicts = self.node.installed[DumpReader].read_page, [False] * after + [True] * times
-
-        async def failing(wanted):
-            if verdicts and verdicts.pop(0):
-                raise NotReady("n2 is down")
-            return await page(wanted)
-
-        self.node.installed[DumpReader].read_page = failing
-
-
-@asynccontextmanager
-async def served(names=(), **options):
-    born_ms = next(FOUNDING_TIMES_MS)  # it distinguishes the clusters
-    options.setdefault("wall_ms", lambda: born_ms)
-    async with running(**options) as node, serving(node) as server:
-        url = f"http://127.0.0.1:{server.port}"
-        async with Client([url]) as client:
-            for name in names:
-                await client.bucket("b").put(name, b"v")
-            yield Served(node, url, client)
 
 
 async def test_restore_copies_selected_keys_from_file_or_pipe():

@@ -21,7 +21,7 @@ from dynamo.features.dumps.rules.contents import DumpCursor
 from dynamo.features.dumps.rules.frames import FrameReader
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.extensions.transactions.attempt import TransactionAttempt
-from tests.unit.commands.test_dump import DUMP, NAMES, PARTIAL, served
+from tests.unit.commands.dump_nodes import DUMP, NAMES, PARTIAL, served
 
 ACCOUNTS = [f"a{number}" for number in range(8)]
 
