@@ -83,6 +83,7 @@ def test_manual_example_fails_and_its_fix_passes(tmp_path):
 
 def test_manual_shows_the_toxiproxy_python_test_unchanged():
     _docstring, code = (ROOT / "tests/chaos/test_plain_toxiproxy.py").read_text().split("\n\n", 1)
+    code = code.replace("pytestmark = pytest.mark.core\n\n", "")
     assert code in re.findall(r"```python\n(.*?)```", MANUAL, re.S)
 
 
