@@ -95,8 +95,8 @@ class _DumpProgress:
     def reset(self) -> None:
         """Forget everything that was written."""
         empty = _DumpProgress(self.verifier and DumpVerifier(), has_stale_end=True)
-        for one in fields(self):
-            setattr(self, one.name, getattr(empty, one.name))
+        for attribute in fields(self):
+            setattr(self, attribute.name, getattr(empty, attribute.name))
 
     def count(self, page: DumpPage) -> None:
         self.cursor = page.position

@@ -17,7 +17,7 @@ from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import NotReady
 from dynamo.features.dumps.messages import FindSlots, SlotsFound, TrackedLocks, TrackLocks
 from dynamo.features.dumps.node.dump_reader import possible_holders
-from dynamo.features.dumps.node.level_14_slots import read_level_14_mark
+from dynamo.features.dumps.node.level_14_slots import read_slots_hash
 from dynamo.features.dumps.rules.bucket_entries import selected_bucket_properties
 from dynamo.features.dumps.rules.contents import KeySelection
 from dynamo.features.dumps.rules.tracking import ChangesRequest, LockedKeys, TrackingState
@@ -42,8 +42,8 @@ class ChangeCollector:
         if not self._majorities(selection):
             return False
         if view.level < LOCKED_WRITES_LEVEL:
-            mark, present = await read_level_14_mark(view, self._replica_client)
-            has_slots = bool(mark)
+            slots_hash, present = await read_slots_hash(view, self._replica_client)
+            has_slots = bool(slots_hash)
         else:
             requests = dict.fromkeys(sorted(view.reachable), FindSlots())
             replies = await call_all(self._send, requests, self._timeout_s)
@@ -59,8 +59,8 @@ class ChangeCollector:
         """
         state = request.state
         is_level_14 = self._view.level < LOCKED_WRITES_LEVEL
-        if state.level_14_mark is not None or (is_level_14 and not state.session):
-            found, present = await self._compare_marks(request)
+        if state.slots_hash is not None or (is_level_14 and not state.session):
+            found, present = await self._compare_slots(request)
         else:
             found, present = await self._ask_trackers(request)
         if request.is_last or (state.session and not request.verifies):
@@ -100,20 +100,20 @@ class ChangeCollector:
             lost=sorted(lost.union(state.lost)),
         )
         keys = sorted({key for reply in replies.values() for key in reply.keys})
-        flushed = sorted({one for reply in replies.values() for one in reply.flushed})
+        flushed = sorted({flush for reply in replies.values() for flush in reply.flushed})
         return LockedKeys(state, keys, flushed), replies.keys() - lost
 
-    async def _compare_marks(self, request: ChangesRequest) -> tuple[LockedKeys, set[NodeId]]:
+    async def _compare_slots(self, request: ChangesRequest) -> tuple[LockedKeys, set[NodeId]]:
         """At feature level 14, nodes record no locks, so no transaction may commit at all."""
         state = request.state
         if state.session and not request.verifies:
             return LockedKeys(state), set()
-        mark, present = await read_level_14_mark(self._view, self._replica_client)
+        slots_hash, present = await read_slots_hash(self._view, self._replica_client)
         if not state.session:
-            first = TrackingState(1, dict.fromkeys(sorted(present), 0), level_14_mark=mark)
+            first = TrackingState(1, dict.fromkeys(sorted(present), 0), slots_hash=slots_hash)
             return LockedKeys(first), present
         problem = ""
-        if mark != state.level_14_mark or self._view.level >= LOCKED_WRITES_LEVEL:
+        if slots_hash != state.slots_hash or self._view.level >= LOCKED_WRITES_LEVEL:
             problem = (
                 "transactions or flushes ran during the dump, which feature level 14 cannot track;"
                 " pause them, or run `dynamo cluster upgrade`"

@@ -19,7 +19,7 @@ from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 _REQUESTS_AT_ONCE: Final = 64
 
 
-async def read_level_14_mark(
+async def read_slots_hash(
     view: ClusterView, replica_client: BulkReplicaClient
 ) -> tuple[bytes, set[NodeId]]:
     """A hash that changes with each commit and flush, and the nodes that it was read from.

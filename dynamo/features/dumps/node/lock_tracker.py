@@ -98,7 +98,7 @@ class LockTracker(Part):
         keys = session.oldest_keys()
         flushed = self._node.view.generations.known.items() - session.first_generations.items()
         sequence = session.locked[keys[-1]] if keys else request.confirmed
-        return TrackedLocks(True, keys, sequence, sorted(one[:] for _, one in flushed))
+        return TrackedLocks(True, keys, sequence, sorted(new[:] for _, new in flushed))
 
     def _begin(self, number: int, prefix: bytes) -> None:
         self._end(number)

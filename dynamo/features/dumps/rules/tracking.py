@@ -23,14 +23,14 @@ class TrackingState(Struct, frozen=True):
         confirmed: for each node that tracks locks, the sequence number of those received.
         lost: the nodes that have stopped tracking.
         gaps: each set of nodes that some page was read without.
-        level_14_mark: at feature level 14, a hash of the slots when the tracking began.
+        slots_hash: at feature level 14, a hash of the slots when the tracking began.
     """
 
     session: _Number = 0
     confirmed: dict[NodeId, _Number] = field(default_factory=dict)
     lost: list[NodeId] = field(default_factory=list)
     gaps: list[tuple[NodeId, ...]] = field(default_factory=list)
-    level_14_mark: bytes | None = None
+    slots_hash: bytes | None = None
 
 
 class ChangesRequest(Struct, frozen=True, kw_only=True):

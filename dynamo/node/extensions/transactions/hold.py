@@ -19,7 +19,7 @@ _TRANSIT_S_MAX: Final = 0.6
 
 
 class TransactionHold:
-    """A node's hold. It ends by itself, whatever happens to the dump."""
+    """A node's hold. It expires even if the dump never ends it."""
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self.until_s = -math.inf
