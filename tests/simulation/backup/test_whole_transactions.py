@@ -126,6 +126,15 @@ def test_concurrent_dumps_do_not_end_each_others_holds():
         assert [sum(await restored_balances(world, dump)) for dump in dumps] == [0, 0, 0]
 
 
+def test_long_second_pass_keeps_sending_pages_to_a_restore():
+    @story()
+    async def _(world, *_primaries):
+        await pay_everyone(world)
+        dump = await take_dump(world, between=lambda: asyncio.sleep(12))
+        assert any(page.cursor.is_deferred and not page.keys for page in dump[1][1:])
+        assert await restored_balances(world, dump) == [-7] + [1] * 7
+
+
 def test_dump_balances_while_a_node_joins():
     @story()
     async def _(world, *_primaries):

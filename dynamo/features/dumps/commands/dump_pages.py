@@ -4,6 +4,7 @@ If the cluster has never committed a transaction, that is the order of the ring.
 bucket types that support transactions are deferred to a second pass (`whole_transactions.py`).
 """
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractContextManager
 from typing import Final
@@ -22,6 +23,9 @@ from dynamo.features.dumps.rules.bucket_entries import transactional_types_of
 from dynamo.features.dumps.rules.contents import DumpCursor, DumpGaps, DumpPage
 
 PASSES_MAX: Final = 3
+
+SILENCE_S_MAX: Final = 30.0
+"""An empty page follows at this interval, so that a restore from a pipe renews its lease."""
 
 _MAY_SPLIT: Final = DumpGaps(may_split_transactions=True)
 
@@ -68,13 +72,19 @@ async def fetch_pages(
     for passes in range(1, PASSES_MAX + 1):
         with new_spool() as spool:
             tracked = TrackedPass(source, deferred_types, spool)
+            reading = asyncio.create_task(tracked.run())
             try:
-                await tracked.run()
+                while not (await asyncio.wait([reading], timeout=SILENCE_S_MAX))[0]:
+                    yield DumpPage([], [], deferred)
+                await reading
             except PartialTransactions as error:
                 if passes == PASSES_MAX or not error.may_be_repeated:
                     raise
                 warn(f"{error.reason}; reading the keys of transactions again")
                 continue
+            finally:
+                reading.cancel()
+                await asyncio.gather(reading, return_exceptions=True)
             if tracked.problem:
                 warn(f"warning: {tracked.problem}")
             for page in tracked.current_pages():
