@@ -210,9 +210,9 @@ def _read_config(path: Path) -> tuple[str, dict[str, Properties], list[str]]:
             everything,
             rw_is_set="rw" in given,
             dw_is_set="dw" in coerce_properties(given)[0],
-            allow_mult_is_set=name.decode() != UNTYPED or "allow_mult" in given,
+            allow_mult_is_set=not (separator or name.decode() == UNTYPED) or "allow_mult" in given,
         )
-        for name, (given, everything) in initial.items()
+        for name, (given, everything, separator) in initial.items()
     }
     others = [
         f"[{title}] {name}"

@@ -18,7 +18,7 @@ from dynamo.api.contexts import bind_to_key
 from dynamo.core.buckets.property_settings import require_client_bucket
 from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.reports.divergence import ComparisonCounts, count_compared_partitions
 from dynamo.core.reports.dots import RecentActorNames
@@ -220,10 +220,11 @@ class AdminReports:
     async def locate_key(self, key: Key) -> KeyLocation:
         """The preference list of a key, and its coordinator."""
         n = self._buckets.properties(key.bucket_type, key.bucket).n_val
-        preferred = self._view.preference_list(encode_key(key), n)
+        encoded = self._view.generations.encode_key(key)
+        preferred = self._view.preference_list(encoded, n)
         term, coordinator = await self._coordinator_of(key)
         return KeyLocation(
-            partition=self._view.ring.partition_of(encode_key(key)),
+            partition=self._view.ring.partition_of(encoded),
             n_val=n,
             primaries=list(map(self._describe_holder, preferred.primaries)),
             stand_ins=list(map(self._describe_holder, preferred.stand_ins)),
@@ -240,7 +241,7 @@ class AdminReports:
         if not (is_consistent or self._node.modes.conditional_writes_need_term(key)):
             return 0, None
         terms = await self._node.reports.report_requests.collect_reports(
-            "term", int, encode_key(key)
+            "term", int, self._view.generations.encode_key(key)
         )
         return max(((term, node) for node, term in terms.items() if term), default=(0, None))
 
@@ -253,7 +254,7 @@ class AdminReports:
         """The partition of a key, its primaries that are up, and the stand-ins for the others."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
         ring = self._view.ring
-        encoded = encode_key(key)
+        encoded = self._view.generations.encode_key(key)
         up = {node for node in ring.nodes if self._liveness_of(node) == "up"}
         slots = self._view.preference_list(encoded, properties.n_val).sloppy_slots_among(up)
         usable = [slot for slot in slots if properties.sloppy_quorum or not slot.stands_in_for]

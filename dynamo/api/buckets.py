@@ -123,9 +123,21 @@ class BucketService:
         await self._flusher.flush([bucket])
 
     async def count_keys(
-        self, bucket: Bucket, timeout_s: float, completeness: Completeness | None = None
+        self,
+        bucket: Bucket,
+        timeout_s: float,
+        completeness: Completeness | None = None,
+        *,
+        prefix: bytes | None = None,
+        group: bytes | None = None,
     ) -> int:
-        """The number of keys of a bucket. `timeout_s` applies to each page, not the whole count."""
+        """The number of keys of a bucket, or of those with a prefix or in a group.
+
+        For a whole bucket, `timeout_s` applies to each page.
+        """
+        if prefix or group is not None:
+            pages = self.list_keys(bucket, timeout_s, NO_OPTIONS, prefix, completeness, group=group)
+            return sum([len(page) async for page in pages])
         self._regions.check_bucket_is_served(encode_bucket(bucket))
         self._traffic.record_listing(bucket)
         return await self._counter.count(bucket, self.properties(*bucket), timeout_s, completeness)
@@ -140,22 +152,26 @@ class BucketService:
         *,
         reverse: bool = False,
         within: RangeQuery | None = None,
+        group: bytes | None = None,
     ) -> AsyncIterator[list[bytes]]:
         """The keys of a bucket in pages: all, those that begin with a prefix, or those of a range.
 
-        With `reverse`, they are found by a query, in descending order.
+        With `reverse`, they are found by a query, in descending order. With `group`, only the
+        keys of that group match.
 
         Raises:
-            BadRequest: the bucket's name is too long. This call raises it, before any page is
-                requested.
+            BadRequest: the bucket's name is too long, or `group` is invalid. This call raises it,
+                before any page is requested.
         """
         properties = self.properties(*bucket)
         self._regions.check_bucket_is_served(encode_bucket(bucket))
         quorum = properties.read_quorum(options)
         self._traffic.record_listing(bucket)
+        query = within or prefix_query(bucket, prefix or b"")
+        query = query.in_group(properties.group_separator, group)
         if reverse:
             return self._key_lister.find_rows(
-                (within or prefix_query(bucket, prefix or b""))._replace(reverse=True),
+                query._replace(reverse=True),
                 quorum,
                 properties.conflicts,
                 timeout_s=timeout_s,
@@ -167,7 +183,7 @@ class BucketService:
             properties.conflicts,
             timeout_s=timeout_s,
             prefix=prefix,
-            within=within,
+            within=query if query.group else within,
             completeness=completeness,
         )
 

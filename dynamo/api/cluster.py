@@ -3,7 +3,7 @@
 from dynamo.api.quorum_advice import Access, weaker_quorums
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import UpgradeStatus
-from dynamo.core.ids import Key, encode_key
+from dynamo.core.ids import Key
 from dynamo.errors import BadRequest, DeadlineExceeded, QuorumError, QuorumTooLarge
 from dynamo.node.node import Node
 
@@ -47,7 +47,7 @@ class ClusterService:
         replicas = {self._view.me, *self._view.peers()}
         if key.key:
             try:
-                replicas = set(self._view.primaries(encode_key(key)))
+                replicas = set(self._view.primaries(self._view.generations.encode_key(key)))
             except BadRequest:
                 return ""
         links = [link for node in sorted(replicas) if (link := slow_links.link_to(node))]

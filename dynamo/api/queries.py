@@ -63,6 +63,7 @@ class QueryService:
         completeness: Completeness | None = None,
         is_exact: bool = False,
         hint_reads: HintReads | None = None,
+        group: bytes | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         """The query's first `max_rows` rows, or all, in order and in pages (`KeyLister.find_rows`).
 
@@ -70,7 +71,7 @@ class QueryService:
 
         Raises:
             UnknownBucketType: the bucket's type is not active.
-            BadRequest: `term_regex` is not valid, or the terms are integers.
+            BadRequest: `term_regex` is not valid, the terms are integers, or `group` is invalid.
             QuorumTooLarge: `options` requires more than N replicas.
         """
         properties = self._buckets.properties(*bucket)
@@ -82,7 +83,7 @@ class QueryService:
             raise BadRequest("Can not use term regular expressions on integer queries")
         self._traffic.record_listing(bucket)
         pages = self._key_lister.find_rows(
-            query,
+            query.in_group(properties.group_separator, group),
             properties.read_quorum(options),
             properties.conflicts,
             timeout_s=timeout_s,

@@ -14,7 +14,7 @@ from dynamo.core.cluster.attainable_quorums import (
     attainable_in_all_partitions,
     attainable_quorum,
 )
-from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
+from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.values import Conflicts
 from dynamo.errors import QuorumError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -78,7 +78,7 @@ def weaker_quorums(
 
 def _attainable(view: ClusterView, key: Key, n: int, *, sloppy: bool) -> AttainableQuorum:
     if key.key:
-        preference = view.preference_list(encode_key(key), n)
+        preference = view.preference_list(view.generations.encode_key(key), n)
         return attainable_quorum(preference, view.reachable, n, sloppy=sloppy)
     prefix = encode_bucket(Bucket(key.bucket_type, key.bucket))
     count = view.replica_count_overrides.override_for(prefix, n)

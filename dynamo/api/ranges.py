@@ -46,6 +46,7 @@ class RangeRequest(NamedTuple):
         max_results: at most `KEYS_MAX` apply.
         options: the quorums of the query and of the reads.
         completeness: if given, the query may be partial.
+        group: only the keys of this group match.
     """
 
     bounds: Bounds
@@ -54,6 +55,7 @@ class RangeRequest(NamedTuple):
     continuation: str | None = None
     options: RequestOptions = NO_OPTIONS
     completeness: Completeness | None = None
+    group: bytes | None = None
 
 
 class RangePage(NamedTuple):
@@ -132,6 +134,7 @@ class RangeReader:
             completeness=request.completeness,
             is_exact=request.bounds.is_exact,
             hint_reads=hint_reads,
+            group=request.group,
         )
         rows: list[bytes] = []
         size_bytes = 0

@@ -4,8 +4,17 @@ A key is three byte strings: bucket type, bucket and key. Its encoding puts a le
 the first two. That makes it unambiguous and gives all keys of a bucket one prefix, so a bucket is
 one contiguous range of a partition.
 
-Each flush of a bucket begins a new generation. A *tag* with its number then precedes the key's name
-(`objects/generations.py`). It changes neither the key's partition nor its `Key`.
+A *tag* may precede the key's name. It is not part of the `Key`, and holds two things:
+
+* The bucket's generation, which each flush advances (`objects/generations.py`). It does not change
+  the key's partition.
+* The `group_separator` of the bucket's type, if it has one. The key is then placed by its *group*,
+  the text before the first separator. A key's partition thus follows from its bytes alone, even on
+  a node that knows no bucket types.
+
+    ungrouped, never flushed    no tag
+    ungrouped                   TAG_START, a 0 bit, the generation (63 bits)
+    grouped                     TAG_START, a 1 bit, the generation (55 bits), the separator (1 byte)
 """
 
 import re
@@ -36,19 +45,22 @@ PROCESSES_MAX = 256
 DEFAULT_BUCKET_TYPE = b"default"
 
 TAG_START = bytes.fromhex("f7c1d09a5e83b46c")
-"""The first bytes of a generation tag, which marks the keys written after a bucket's flush.
+"""The first bytes of a tag, which marks grouped keys and those written after a bucket's flush.
 
 No key name may begin with them. They are random, and invalid as UTF-8.
 """
 
 TAG_BYTE = TAG_START[0]
-"""An encoded key without this byte has no generation tag.
+"""An encoded key without this byte has no tag.
 
 Testing for the byte is ten times as fast as parsing.
 """
 
 _NUMBER_BYTES = 8
 _TAG_BYTES = len(TAG_START) + _NUMBER_BYTES
+_GROUPED_BIT = 1 << 63
+
+GENERATION_MAX = 2**55 - 1
 
 _NODE_ID = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
 
@@ -142,12 +154,14 @@ def decode_bucket(encoded: bytes) -> Bucket:
     return Bucket(encoded[1 : 1 + encoded[0]], encoded[3 + encoded[0] :])
 
 
-def generation_tag(number: int) -> bytes:
-    """The bytes between bucket and key name that mark a key's generation; b"" for generation 0.
+def key_tag(generation: int, separator: bytes = b"") -> bytes:
+    """The bytes between a key's bucket and its name.
 
-    Each flush of a bucket begins a new generation.
+    The tags of grouped keys sort after all others, and each kind sorts by generation.
     """
-    return TAG_START + number.to_bytes(_NUMBER_BYTES) if number else b""
+    if separator:
+        return TAG_START + (_GROUPED_BIT | generation << 8 | separator[0]).to_bytes(_NUMBER_BYTES)
+    return TAG_START + generation.to_bytes(_NUMBER_BYTES) if generation else b""
 
 
 def generation_of(encoded_key: bytes) -> tuple[bytes, int]:
@@ -155,22 +169,49 @@ def generation_of(encoded_key: bytes) -> tuple[bytes, int]:
     bucket = encoded_key and bucket_and_type_prefixes(encoded_key)[0]
     if not encoded_key.startswith(TAG_START, at := len(bucket)):
         return bucket, 0
-    return bucket, int.from_bytes(encoded_key[at + len(TAG_START) : at + _TAG_BYTES])
+    number = int.from_bytes(encoded_key[at + len(TAG_START) : at + _TAG_BYTES])
+    return bucket, (number ^ _GROUPED_BIT) >> 8 if number & _GROUPED_BIT else number
 
 
 def generation_prefix(encoded_key: bytes) -> bytes:
-    """The part of a valid encoded key before its name: type, bucket and generation tag."""
+    """The part of a valid encoded key before its name: type, bucket and tag."""
     at = len(bucket_and_type_prefixes(encoded_key)[0])
     return encoded_key[: at + _TAG_BYTES * encoded_key.startswith(TAG_START, at)]
 
 
-def without_generation_tag(encoded_key: bytes) -> bytes:
-    """A key as `encode_key` makes it, without its generation."""
+def without_tag(encoded_key: bytes) -> bytes:
+    """A key as `encode_key` makes it, without its generation and group separator."""
     at = encoded_key[0] + 3
     at += int.from_bytes(encoded_key[at - 2 : at])
     if not encoded_key.startswith(TAG_START, at):
         return encoded_key
     return encoded_key[:at] + encoded_key[at + _TAG_BYTES :]
+
+
+def group_separator_in(encoded_key: bytes) -> bytes:
+    """The separator in the tag of an encoded key or bucket; b"" if it is not grouped."""
+    if TAG_BYTE not in encoded_key:
+        return b""
+    at = encoded_key[0] + 3
+    at += int.from_bytes(encoded_key[at - 2 : at])
+    tag = encoded_key[at : at + _TAG_BYTES]
+    is_grouped = len(tag) == _TAG_BYTES and tag.startswith(TAG_START) and tag[-_NUMBER_BYTES] >> 7
+    return tag[-1:] if is_grouped else b""
+
+
+def group_of(encoded_key: bytes) -> bytes | None:
+    """The text of a key's name before its first separator; None if the key is not grouped."""
+    if not (separator := group_separator_in(encoded_key)):
+        return None
+    at = encoded_key[0] + 3
+    name_at = at + int.from_bytes(encoded_key[at - 2 : at]) + _TAG_BYTES
+    return encoded_key[name_at:].partition(separator)[0]
+
+
+def hashed_part(encoded_key: bytes) -> bytes:
+    """The bytes that place a key: its group alone if it has one, or else its untagged encoding."""
+    group = group_of(encoded_key)
+    return without_tag(encoded_key) if group is None else group
 
 
 def check_key(name: bytes) -> bytes:
@@ -210,7 +251,7 @@ def decode_key(data: bytes) -> Key:
     """
     type_end, bucket_end = check_encoded_key(data)
     if TAG_BYTE in data:
-        data = without_generation_tag(data)
+        data = without_tag(data)
     return Key(data[1:type_end], data[type_end + 2 : bucket_end], data[bucket_end:])
 
 
@@ -220,7 +261,7 @@ def check_encoded_key(data: bytes) -> tuple[int, int]:
     It checks the same as `decode_key`, in half the time.
     """
     if TAG_BYTE in data:
-        data = without_generation_tag(data)
+        data = without_tag(data)
     type_end = 1 + data[0] if data else 0
     bucket_end = type_end + 2 + int.from_bytes(data[type_end : type_end + 2], "big")
     if not (

@@ -98,10 +98,12 @@ def receipt_line(receipt: str) -> str:
     return f"X-Dynamo-Replicas: {receipt}\r\n"
 
 
+STAND_IN_LINE: Final = "X-Dynamo-Primaries: 0\r\n"
+
+
 def with_stand_in_header(reply: HttpReply, applies: bool = True) -> HttpReply:
     """Add the header `X-Dynamo-Primaries: 0` (only stand-ins answered) if `applies` is true."""
-    line = "X-Dynamo-Primaries: 0\r\n"
-    return reply.with_lines(line) if applies and line not in reply.head else reply
+    return reply.with_lines(STAND_IN_LINE) if applies and STAND_IN_LINE not in reply.head else reply
 
 
 STATUS_LINES: Final = {

@@ -67,18 +67,18 @@ def find_candidates(
         StorageError: the disk cannot be read.
     """
     if query.field != KEYS:
-        prefix = field_prefix(query.bucket, query.field)
-        bounds = _bounds(query, prefix, CUT_BYTES)
+        prefix = field_prefix(query.bucket, query.field, query.group)
+        bounds = storage_key_bounds(query, prefix, CUT_BYTES)
         entries = _scan(engine, dead, Table.TERMS, bounds, query.reverse, expected)
         return _candidates(engine, query, len(prefix), entries)
-    start, stop = _bounds(query, query.bucket, CUT_BYTES - PARTITION_BYTES)
+    start, stop = storage_key_bounds(query, query.bucket, CUT_BYTES - PARTITION_BYTES)
     prefixes = [partition.to_bytes(PARTITION_BYTES) for partition in partitions]
     ranges = [(prefix + start, prefix + stop) for prefix in prefixes] if start < stop else []
     storage_keys = _merge_partitions(engine, dead, ranges, query.reverse, expected)
     return _candidates(engine, query, PARTITION_BYTES + len(query.bucket), storage_keys)
 
 
-def _bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
+def storage_key_bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
     """The range of storage keys for a query, given that only the first `kept_bytes` are sorted."""
     end = prefix + query.stop
     stop = end if query.stop and len(end) <= kept_bytes else prefix_range_end(end[:kept_bytes])

@@ -3,7 +3,10 @@
     "t" | hash of bucket and field | row     empty; the object's storage key if this is truncated
     "k" | storage key of the object          the storage keys of its terms
 
-Terms have no partition in front, so a query is one seek. The second kind of entry lets an object be
+Terms have no partition in front, so a query is one seek. A grouped key has each of its terms twice:
+once more under a hash that includes its group, so that a query of one group reads no other.
+
+The second kind of entry lets an object be
 removed without being read. Entries are not replicated: each node makes them from the states that it
 stores, for all siblings. A change stores all of them again, as the commit before it may fail.
 
@@ -19,7 +22,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core.encoding.codec import index_entries
-from dynamo.core.ids import generation_prefix
+from dynamo.core.ids import generation_prefix, group_separator_in
 from dynamo.core.queries.rows import encode_term_prefix
 from dynamo.errors import StorageError
 from dynamo.storage.dead_spans import DeadSpans
@@ -214,9 +217,13 @@ class SecondaryIndex(DerivedTable):
 
 
 @lru_cache(maxsize=256)
-def field_prefix(bucket: bytes, field: bytes) -> bytes:
-    """The storage key prefix of one secondary index: a hash, so no client can cause a collision."""
-    return b"t" + blake2b(bucket + field, digest_size=16).digest()
+def field_prefix(bucket: bytes, field: bytes, group: bytes = b"") -> bytes:
+    """The storage key prefix of one secondary index: a hash, so no client can cause a collision.
+
+    With a `group`, which ends with its separator, it is the index of that group's keys.
+    """
+    salt = len(group).to_bytes(4)
+    return b"t" + blake2b(group + bucket + field, digest_size=16, salt=salt).digest()
 
 
 def _storage_keys(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
@@ -225,10 +232,13 @@ def _storage_keys(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[by
         return []
     bucket = generation_prefix(key)
     name = key[len(bucket) :]
+    separator = group_separator_in(key)
+    groups = (b"", name.partition(separator)[0] + separator) if separator else (b"",)
     return [
-        storage_key_of(field_prefix(bucket, field), start + name)
+        storage_key_of(field_prefix(bucket, field, group), start + name)
         for field, term in entries
         if (start := encode_term_prefix(field, term))
+        for group in groups
     ]
 
 

@@ -20,6 +20,7 @@ from dataclasses import dataclass, replace
 from dynamo.core.buckets.property_rules import (
     coerce_properties,
     find_contradictions,
+    group_separator_of,
     with_type_defaults,
 )
 from dynamo.core.cluster.fact_json import decode_fact_body, encode_fact_body
@@ -49,6 +50,8 @@ class BucketType:
         removed: it no longer exists.
         cycle: how often a type of this name has been closed.
         removals: how many earlier definitions had been active and were removed.
+        group_separator: b"" unless its keys are grouped. It is stored apart from `given`, where
+            earlier releases may have kept an application's property of the same name.
     """
 
     name: bytes
@@ -59,12 +62,14 @@ class BucketType:
     removed: bool = False
     cycle: int = 0
     removals: int = 0
+    group_separator: bytes = b""
 
     @property
     def all_properties(self) -> dict[str, object]:
         """All properties of the type as created, with defaults and without later changes."""
         has_buckets = self.active or self.closing
-        return {**with_type_defaults(self.given), "active": has_buckets, "claimant": self.claimant}
+        properties = with_type_defaults(self.given, self.group_separator)
+        return {**properties, "active": has_buckets, "claimant": self.claimant}
 
     @property
     def first_revision(self) -> Revision:
@@ -82,7 +87,9 @@ class BucketType:
     def as_removed(self) -> "BucketType":
         """What remains of this closing or inactive type after its removal."""
         removals = self.removals + 1 if self.closing else self.removals
-        return replace(self, given={}, closing=False, removed=True, removals=removals)
+        return replace(
+            self, given={}, group_separator=b"", closing=False, removed=True, removals=removals
+        )
 
 
 def check_type_name(name: bytes) -> None:
@@ -117,6 +124,8 @@ def encode_type(made: BucketType, by: NodeId, before: Fact | None) -> Fact:
     document = {"props": dict(made.given), "active": made.active, "claimant": made.claimant}
     if made.cycle or made.removed:
         document["removal"] = [made.closing, made.removed, made.cycle, made.removals]
+    if made.group_separator:
+        document["grouped"] = True
     body = encode_fact_body(document, "bucket type properties")
     version = _version_prefix(made) + Revision(number + 1, by).encode()
     return Fact(type_fact_name(made.name), version, body)
@@ -140,10 +149,17 @@ def decode_type(fact: Fact) -> BucketType:
             is_node_id(claimant)
         ):
             good, reasons = coerce_properties(given)
-            reasons |= find_contradictions(with_type_defaults(good), typed=True)
+            separator = group_separator_of(good) if "grouped" in document else b""
+            reasons |= find_contradictions(with_type_defaults(good, separator), typed=True)
             if reasons:
                 raise CodecError(f"bucket type record contains invalid properties: {reasons}")
-            made = BucketType(name=name, given=good, active=active, claimant=NodeId(claimant))
+            made = BucketType(
+                name=name,
+                given=good,
+                active=active,
+                claimant=NodeId(claimant),
+                group_separator=separator,
+            )
             if "removal" in document:
                 made = _with_removal(made, document["removal"])
             if fact.version.startswith(_version_prefix(made)):

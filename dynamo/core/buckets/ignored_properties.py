@@ -10,6 +10,7 @@ from typing import Final
 
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
+    GROUP_SEPARATOR,
     READ_ONLY,
     coerce_properties,
     intended_property_changes,
@@ -38,7 +39,7 @@ RIAK_ONLY: Final = _HOOKS | _RIAK_TUNING
 _DISABLED_IN_RIAK: Final = {"search": False, "search_index": "_dont_index_", "repl": False}
 """The values with which Riak's clients disable other features that this store does not have."""
 
-_NEED_A_TYPE: Final = frozenset({"active", "claimant", "datatype"})
+_NEED_A_TYPE: Final = frozenset({"active", "claimant", "datatype", GROUP_SEPARATOR})
 _LAST_WRITE_WINS: Final = ("last_write_wins", "write_once")
 
 _NO_DEFAULT_TTL: Final = "Redis keys have no default TTL; remove it, and use SET EX or EXPIRE"
@@ -50,6 +51,7 @@ _NOT_FOR_REDIS: Final[Mapping[str, tuple[object, str]]] = {
     "last_write_wins": (False, _NO_POLICY),
     "write_once": (False, "Redis commands can overwrite any key; remove it, and use SET NX"),
     "datatype": (None, "each Redis key has its own data type; remove it"),
+    GROUP_SEPARATOR: (None, "the keys of Redis databases cannot be grouped; remove it"),
     "rw": (DEFAULTS["rw"], "Redis commands delete with r and w; set those instead"),
 }
 """The only value of each property that describes a Redis database, and the error for others."""

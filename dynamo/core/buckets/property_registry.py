@@ -30,8 +30,10 @@ from dynamo.core.buckets.bucket_types import (
 )
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import (
+    GROUP_SEPARATOR,
     change_errors,
     coerce_properties,
+    group_separator_of,
     intended_property_changes,
     type_creation_errors,
     with_type_defaults,
@@ -48,6 +50,7 @@ from dynamo.core.buckets.property_settings import (
 )
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
 from dynamo.core.cluster.facts import TYPE, Fact
+from dynamo.core.cluster.levels import GROUPS_LEVEL, LEVEL_MIN, require_level
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, encode_bucket, type_prefix
 from dynamo.core.quorums.quorum import N_MAX
@@ -114,6 +117,8 @@ class PropertyRegistry:
         size_bytes: size of all created types, and of the changes that are in effect.
         remembered: the newest fact of each bucket that ever had changes, by the fact's name.
         remembered_max: the limit on their number.
+        group_separators: the separator of each grouped type, by the type's name.
+        level: the cluster's feature level.
     """
 
     def __init__(
@@ -146,6 +151,8 @@ class PropertyRegistry:
         self.remembered: MutableMapping[bytes, Fact] = {}
         self.remembered_max = REMEMBERED_BUCKETS_MAX
         self.size_bytes = 0
+        self.group_separators: dict[bytes, bytes] = {}
+        self.level = LEVEL_MIN
         for bucket_type in self._settings | self._built_in:
             self._compute_type(bucket_type)
 
@@ -160,11 +167,14 @@ class PropertyRegistry:
         Raises:
             UnknownBucketType: its type is not active.
             BadRequest: the bucket is reserved.
+            LevelTooLow: the settings define its type with groups, which the cluster lacks.
         """
         name = bucket_type, bucket
         if bucket_type not in self._types or name == LEVEL_14_SLOTS_BUCKET:
             require_client_bucket(name)
             raise UnknownBucketType(bucket_type)
+        if self.level < GROUPS_LEVEL and bucket_type in self.group_separators:
+            require_level(self.level, GROUPS_LEVEL, GROUP_SEPARATOR)
         return self._buckets.get(name) or self._types[bucket_type]
 
     def properties_even_if_inactive(self, bucket: Bucket) -> Properties | None:
@@ -270,7 +280,11 @@ class PropertyRegistry:
         if reasons:
             raise type_creation_refusal(name, reasons)
         good, _ = coerce_properties(given)
-        made = BucketType(name=name, given=good, active=False, claimant=by)
+        if separator := group_separator_of(good):
+            require_level(self.level, GROUPS_LEVEL, GROUP_SEPARATOR)
+        made = BucketType(
+            name=name, given=good, active=False, claimant=by, group_separator=separator
+        )
         if known := self._created_types.get(name):
             made = replace(made, cycle=known.bucket_type.cycle, removals=known.bucket_type.removals)
         return self._type_fact(made, by)
@@ -501,6 +515,7 @@ class PropertyRegistry:
             return
         if news.bucket_type.removed:
             self._inactive_types.pop(name, None)
+            self.group_separators.pop(name, None)
             self._deactivate(name)
         else:
             self._compute_type(name)
@@ -531,20 +546,25 @@ class PropertyRegistry:
             return start
         if (created := self.created_type(bucket_type)) is None:
             return self._built_in.get(bucket_type)
-        return InitialProperties(created.given, created.all_properties)
+        return InitialProperties(created.given, created.all_properties, created.group_separator)
 
     def _compute_type(self, bucket_type: bytes) -> None:
         start = self._initial_properties_of(bucket_type)
         assert start is not None, "callers pass only known types"
         changes = self.stored_changes(Bucket(bucket_type, b""))
+        self.group_separators.pop(bucket_type, None)
+        if start.group_separator:
+            self.group_separators[bucket_type] = start.group_separator
+        has_default_policy = bucket_type == DEFAULT_BUCKET_TYPE or bool(start.group_separator)
         properties = Properties.from_checked(
             {**start.everything, **changes},
             rw_is_set="rw" in start.given or "rw" in changes,
             # A Redis database with a low `w` is linearizable only because of its `dw`.
             dw_is_set="dw" in start.given or "dw" in changes or bucket_type == REDIS_TYPE,
-            allow_mult_is_set=bucket_type != DEFAULT_BUCKET_TYPE
+            allow_mult_is_set=not has_default_policy
             or "allow_mult" in start.given
             or "allow_mult" in changes,
+            group_separator=start.group_separator,
         )
         if start.everything.get("active", True) is not True:
             self._inactive_types[bucket_type] = properties
@@ -565,6 +585,7 @@ class PropertyRegistry:
                 rw_is_set="rw" in changes or base.rw is not None,
                 dw_is_set="dw" in changes or base.dw_is_set,
                 allow_mult_is_set="allow_mult" in changes or base.allow_mult_is_set,
+                group_separator=base.group_separator,
             )
         else:
             self._buckets.pop(bucket, None)

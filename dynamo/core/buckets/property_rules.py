@@ -75,6 +75,11 @@ HLL_PRECISION = 14
 CONSISTENT_DEFAULTS: Mapping[str, object] = {"allow_mult": False, "sloppy_quorum": False}
 """Where the defaults of a consistent type differ from those of other types."""
 
+GROUP_SEPARATOR = "group_separator"
+
+_GROUPED_DEFAULTS: Mapping[str, object] = {"allow_mult": False, "dvv_enabled": False}
+"""A grouped type of plain objects has the conflict policy of buckets without a type."""
+
 _NOT_IN_CONSISTENT_BUCKETS = ("allow_mult", "last_write_wins", "write_once", "sloppy_quorum")
 
 _SET_AT_CREATION = ("write_once", "consistent")
@@ -82,7 +87,7 @@ _SET_AT_CREATION = ("write_once", "consistent")
 _NON_RIAK_FLAGS = ("compression", "independent_keys", "linearizable_reads")
 
 _NAMES_WITHOUT_CHECK = frozenset(
-    {"backend", "claimant", "datatype", "eviction", *_NON_RIAK_FLAGS, *ALLOWED}
+    {"backend", "claimant", "datatype", "eviction", GROUP_SEPARATOR, *_NON_RIAK_FLAGS, *ALLOWED}
 )
 """Properties that are not validated when loaded, since earlier releases stored any value.
 
@@ -96,7 +101,15 @@ def non_riak_property_errors(given: Mapping[str, object]) -> dict[str, str]:
     for name in _NON_RIAK_FLAGS:
         if not isinstance(given.get(name, False), bool):
             errors[name] = "must be true or false"
+    if GROUP_SEPARATOR in given and not group_separator_of(given):
+        errors[GROUP_SEPARATOR] = f"must be {describe_allowed_values(GROUP_SEPARATOR)}"
     return errors
+
+
+def group_separator_of(given: Mapping[str, object]) -> bytes:
+    """The `group_separator` among the properties of a new type; b"" if there is no valid one."""
+    value = given.get(GROUP_SEPARATOR)
+    return value.encode() if isinstance(value, str) and len(value) == 1 and value.isascii() else b""
 
 
 def coerce_properties(properties: Mapping[str, object]) -> tuple[dict[str, object], dict[str, str]]:
@@ -165,9 +178,14 @@ def _inconsistencies(properties: Mapping[str, object]) -> dict[str, str]:
     return reasons
 
 
-def with_type_defaults(given: Mapping[str, object]) -> dict[str, object]:
+def with_type_defaults(given: Mapping[str, object], separator: bytes = b"") -> dict[str, object]:
     """All properties of a bucket type, given the valid ones that its creator set."""
-    made = {**TYPE_DEFAULTS, **(CONSISTENT_DEFAULTS if given.get("consistent") else {}), **given}
+    made = dict(TYPE_DEFAULTS)
+    if given.get("consistent"):
+        made |= CONSISTENT_DEFAULTS
+    elif separator and not given.get("datatype"):
+        made |= _GROUPED_DEFAULTS
+    made |= given
     if made.get("datatype") == "hll":
         made.setdefault("hll_precision", HLL_PRECISION)
     return made
@@ -176,9 +194,8 @@ def with_type_defaults(given: Mapping[str, object]) -> dict[str, object]:
 def type_creation_errors(given: Mapping[str, object]) -> dict[str, str]:
     """Validate the properties of a new bucket type. Returns errors by property."""
     good, reasons = coerce_properties(given)
-    reasons |= find_contradictions(with_type_defaults(good), typed=True) | non_riak_property_errors(
-        good
-    )
+    made = with_type_defaults(good, group_separator_of(good))
+    reasons |= find_contradictions(made, typed=True) | non_riak_property_errors(good)
     if "active" in given:
         reasons["active"] = "Cannot modify active property"
     if "claimant" in given:
@@ -260,11 +277,17 @@ def _forbidden_for_all(
     current: Mapping[str, object], changes: Mapping[str, object]
 ) -> dict[str, str]:
     """An error for each change to a property that can be set only at creation."""
-    return {
+    reasons = {
         name: f"cannot update {name} property"
         for name in _SET_AT_CREATION
         if name in changes and bool(changes[name]) != bool(current.get(name))
     }
+    if GROUP_SEPARATOR in changes and changes[GROUP_SEPARATOR] != current.get(GROUP_SEPARATOR):
+        reasons[GROUP_SEPARATOR] = (
+            "can be set only when a bucket type is created, because it decides where keys are"
+            " stored; create another type, and copy the keys to it"
+        )
+    return reasons
 
 
 def known_property_names() -> frozenset[str]:
@@ -374,6 +397,7 @@ _ALLOWED_VALUES: Mapping[str, str] = {
     **dict.fromkeys(QUORUMS_FROM_0, 'a non-negative integer, "one", "quorum" or "all"'),
     **ALLOWED,
     "eviction": ALLOWED_EVICTION,
+    GROUP_SEPARATOR: 'a single ASCII character, such as ":"',
     **dict.fromkeys(_NON_RIAK_FLAGS, "true or false"),
     "n_val": f"an integer between 1 and {N_MAX}",
     "sync_on_write": '"backend", "one" or "all"',

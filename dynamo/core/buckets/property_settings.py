@@ -7,6 +7,7 @@ from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     coerce_properties,
     find_contradictions,
+    group_separator_of,
     with_type_defaults,
 )
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, encode_bucket, type_prefix
@@ -67,10 +68,12 @@ class InitialProperties(NamedTuple):
     Attributes:
         given: the properties that were set explicitly.
         everything: these, and the defaults for the others.
+        group_separator: b"" unless the type's keys are grouped.
     """
 
     given: Mapping[str, object]
     everything: Mapping[str, object]
+    group_separator: bytes = b""
 
 
 def initial_properties(
@@ -92,7 +95,7 @@ def initial_properties(
     claimed = {} if claimant is None else {"claimant": claimant}
     for name, given in bucket_types.items():
         starts[name.encode()] = InitialProperties(
-            given, {**_type_properties(name, given), **claimed}
+            given, {**_type_properties(name, given), **claimed}, group_separator_of(given)
         )
     return starts
 
@@ -117,7 +120,7 @@ def _defaults(given: Mapping[str, object]) -> dict[str, object]:
 
 def _type_properties(name: str, given: Mapping[str, object]) -> dict[str, object]:
     good, reasons = coerce_properties(given)
-    made = with_type_defaults(good)
+    made = with_type_defaults(good, group_separator_of(good))
     where = f"bucket_types.{name}"
     _check(where, {**made, **given}, reasons or find_contradictions(made, typed=True))
     return made

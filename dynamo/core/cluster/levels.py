@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from dynamo.core.cluster.facts import LEVEL, Fact
-from dynamo.errors import CodecError
+from dynamo.errors import CodecError, LevelTooLow
 from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
@@ -34,6 +34,9 @@ namespace of their own."""
 
 TYPE_RECORD_LEVEL: Final = 15
 """From this level, each node stores the definitions of the bucket types in its settings."""
+
+GROUPS_LEVEL: Final = 15
+"""From this level, a bucket type can have a `group_separator`."""
 
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
@@ -86,6 +89,15 @@ def decode_level(fact: Fact) -> int:
     if fact.name != NAME or len(fact.version) != 1 or not fact.version[0]:
         raise CodecError("feature level must be between 1 and 255")
     return fact.version[0]
+
+
+def require_level(current: int, needed: int, feature: str) -> None:
+    """Raise `LevelTooLow` unless the cluster has the level that `feature` needs."""
+    if current < needed:
+        raise LevelTooLow(
+            f"{feature} requires feature level {needed}, but this cluster is at level {current};"
+            f" upgrade all nodes to version {VERSION}, then run `dynamo cluster upgrade`"
+        )
 
 
 def describe_old_node(node: str, level: int) -> str:

@@ -16,7 +16,7 @@ from dynamo.core.cluster.placement import Placement, Replicas
 from dynamo.core.cluster.preference_list import PreferenceList, Route, Slot
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.zones import spread_over_domains
-from dynamo.core.ids import TAG_BYTE, NodeId, without_generation_tag
+from dynamo.core.ids import TAG_BYTE, NodeId, hashed_part
 from dynamo.core.quorums.units import QuorumUnits
 from dynamo.errors import ConfigError
 
@@ -86,9 +86,13 @@ class Ring:
 
     def partition_of(self, encoded_key: bytes) -> int:
         """The partition of a key: the top bits of the first half of its 128-bit mmh3 (x64)."""
-        if TAG_BYTE in encoded_key:  # emptying a bucket tags its later keys, but must not move them
-            encoded_key = without_generation_tag(encoded_key)
+        if TAG_BYTE in encoded_key:
+            encoded_key = hashed_part(encoded_key)
         return hash_halves(encoded_key)[0] >> self._hash_shift
+
+    def partition_of_group(self, group: bytes) -> int:
+        """The partition of all keys of a group, whatever their bucket and separator."""
+        return hash_halves(group)[0] >> self._hash_shift
 
     def preference_list(
         self, partition: int, n: int, count: ReplicaCount | None = None
@@ -231,7 +235,7 @@ def ring_of(placement: Placement) -> Ring:
 
 def hash_of(encoded_key: bytes) -> int:
     """A key's 64-bit hash, whose top bits are its partition."""
-    return hash_halves(encoded_key)[0]
+    return hash_halves(hashed_part(encoded_key))[0]
 
 
 def check_partitions(partitions: int) -> None:

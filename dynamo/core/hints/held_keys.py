@@ -6,7 +6,7 @@ from typing import Final
 
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.hints.key_filter import KeyFilter, position_and_fingerprint
-from dynamo.core.ids import NodeId, bucket_and_type_prefixes
+from dynamo.core.ids import TAG_START, NodeId, bucket_and_type_prefixes, generation_prefix, group_of
 
 _PREFIX_SLOTS: Final = 4096
 """Bounds the memory for a target's buckets. Buckets that share a slot cannot be told apart."""
@@ -14,6 +14,11 @@ _PREFIX_SLOTS: Final = 4096
 
 def _slot_of(prefix: bytes) -> int:
     return zlib.crc32(prefix) % _PREFIX_SLOTS
+
+
+def group_entry(tagged_bucket: bytes, group: bytes) -> bytes:
+    """The entry that a filter has for each group with a hint. No key can be equal to it."""
+    return tagged_bucket + TAG_START + group
 
 
 class TargetKeys(KeyFilter):
@@ -50,14 +55,16 @@ class HeldKeys:
         keys = self.by_target.get(target)
         if keys is None:
             keys = self.by_target[target] = TargetKeys()
-        position, _ = position_and_fingerprint(key)
-        keys.add(position)
         keys.partitions.add(self._partition_of(key))
         if key:
             keys.prefix_slots.update(map(_slot_of, bucket_and_type_prefixes(key)))
         else:  # an unreadable hint may belong to any bucket
             keys.prefix_slots.update(range(_PREFIX_SLOTS))
-        self.on_added(target, position)
+        group = group_of(key)
+        for entry in [key] if group is None else [key, group_entry(generation_prefix(key), group)]:
+            position, _ = position_and_fingerprint(entry)
+            keys.add(position)
+            self.on_added(target, position)
 
     def clear(self, target: NodeId) -> None:
         """Record that the last hint for a target is gone."""

@@ -41,25 +41,26 @@ bucket everywhere. So each join begins an *era* of this region, in which generat
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from dynamo.core.cluster.facts import GENERATION, Fact
 from dynamo.core.ids import (
+    GENERATION_MAX,
     Key,
     bucket_and_type_prefixes,
     check_encoded_key,
     encode_key,
     generation_of,
-    generation_tag,
+    group_separator_in,
+    is_within_one_bucket,
+    key_tag,
 )
 from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import CodecError
 
 FLUSHED_BUCKETS_MAX: Final = 100_000
 """The most buckets that can ever be flushed."""
-
-NUMBER_MAX: Final = 2**62
 
 _ORIGIN_BYTES: Final = 3
 _VERSION: Final = struct.Struct(">IQ")
@@ -89,8 +90,8 @@ def decode_generation(fact: Fact) -> Generation:
     if kind != GENERATION or not is_bucket or len(fact.version) != _VERSION.size or fact.body:
         raise CodecError("invalid bucket generation record")
     generation = Generation(bucket, *_VERSION.unpack(fact.version))
-    if generation.number > NUMBER_MAX:
-        raise CodecError(f"bucket generation must be at most {NUMBER_MAX}")
+    if generation.number > GENERATION_MAX:
+        raise CodecError(f"bucket generation must be at most {GENERATION_MAX}")
     return generation
 
 
@@ -107,7 +108,8 @@ class GenerationRegistry:
         unswept: the buckets that may still have flushed keys on disk. The sweeper removes them.
     """
 
-    def __init__(self, regions: RegionFacts) -> None:
+    def __init__(self, regions: RegionFacts, group_separators: Mapping[bytes, bytes]) -> None:
+        """`group_separators` always has the separator of each grouped type, by the type's name."""
         self.known: dict[bytes, Generation] = {}
         self.changes = 0
         self.flushed_max = FLUSHED_BUCKETS_MAX
@@ -115,7 +117,8 @@ class GenerationRegistry:
         self.unswept: set[bytes] = set()
         self._stored: dict[bytes, Generation] = {}
         self._regions = regions
-        # The key prefix (bucket and generation tag) that `is_in_current_generation` last accepted.
+        self._group_separators = group_separators
+        # The key prefix (bucket and tag) that `is_in_current_generation` last accepted.
         # It is cached, since consecutive keys mostly share it.
         self._last_current_prefix: tuple[bytes, ...] = ()
 
@@ -204,15 +207,21 @@ class GenerationRegistry:
     # -- keys ------------------------------------------------------------------------------------
 
     def encode_key(self, key: Key) -> bytes:
-        """Encode a key as replicas store it: with the tag of its bucket's current generation."""
-        return self.add_generation_tag(encode_key(key)) if self.known else encode_key(key)
+        """Encode a key as replicas store it: with its bucket's generation and group separator."""
+        if self.known or key[0] in self._group_separators:
+            return self.add_tag(encode_key(key))
+        return encode_key(key)
 
-    def add_generation_tag(self, plain: bytes) -> bytes:
-        """Add the current generation's tag to an untagged key or prefix."""
-        known = self.known.get(bucket_and_type_prefixes(plain)[0]) if self.known and plain else None
-        if known is None:
+    def add_tag(self, plain: bytes) -> bytes:
+        """Add the bucket's current tag to an untagged key, or to a prefix that names a bucket."""
+        if not (plain and (self.known or self._group_separators)):
             return plain
-        return known.bucket + generation_tag(known.number) + plain[len(known.bucket) :]
+        bucket, bucket_type = bucket_and_type_prefixes(plain)
+        known = self.known.get(bucket)
+        separator = self._group_separators.get(bucket_type[1:], b"")
+        if known is None and not (separator and is_within_one_bucket(plain)):
+            return plain
+        return bucket + key_tag(known.number if known else 0, separator) + plain[len(bucket) :]
 
     def is_in_current_generation(self, key: bytes) -> bool:
         """Whether a key, or a prefix that includes the bucket name, has the current generation."""
@@ -220,9 +229,12 @@ class GenerationRegistry:
             return True
         bucket, number = generation_of(key)
         known = self.known.get(bucket)
-        if known and known.number:
-            self._last_current_prefix = (bucket + generation_tag(known.number),)
-        return number == (known.number if known else 0)
+        is_current = number == (known.number if known else 0)
+        if is_current and (separator := group_separator_in(key)):
+            self._last_current_prefix = (bucket + key_tag(number, separator),)
+        elif known and known.number:
+            self._last_current_prefix = (bucket + key_tag(known.number),)
+        return is_current
 
     def first_unflushed_generation(self, bucket: bytes) -> int:
         """The generation number below which the bucket's keys are flushed and may be dropped."""

@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from dynamo.core.ids import Bucket, encode_bucket
-from dynamo.core.queries.rows import KEYS, encode_term_prefix, escape_term
+from dynamo.core.ids import KEY_BYTES_MAX, Bucket, encode_bucket
+from dynamo.core.queries.rows import KEYS, encode_term_prefix, escape_term, key_name_in_row
 from dynamo.errors import BadRequest
 
 _CHECKSUM_BYTES: Final = 4
@@ -27,6 +27,7 @@ class RangeQuery(NamedTuple):
         field: an index field in lower case, or `KEYS`.
         stop: b"" for no end.
         reverse: the results descend from `stop` to `start`.
+        group: if not b"", only keys of this group match. It ends with the group separator.
     """
 
     bucket: bytes
@@ -34,10 +35,38 @@ class RangeQuery(NamedTuple):
     start: bytes = b""
     stop: bytes = b""
     reverse: bool = False
+    group: bytes = b""
 
     def contains_row(self, row: bytes) -> bool:
         """Whether a row is in the range."""
+        if self.group:
+            name = key_name_in_row(self.field, row)
+            if not (name + self.group[-1:]).startswith(self.group):
+                return False
         return self.start <= row and (not self.stop or row < self.stop)
+
+    def in_group(self, separator: bytes, name: bytes | None = None) -> "RangeQuery":
+        """The query limited to the named group, or to the one in which all its keys lie, if any.
+
+        Raises:
+            BadRequest: the name is invalid, or the bucket has no separator.
+        """
+        if name is None:
+            group = self.start.partition(separator)[0] + separator if separator else b""
+            if not group or self.field != KEYS or not self.stop:
+                return self
+            is_one_key = self.stop == self.start + b"\0"
+            has_prefix = self.start.startswith(group) and self.stop <= _prefix_end(group)
+            return self._replace(group=group) if is_one_key or has_prefix else self
+        if not separator:
+            raise BadRequest("group requires a bucket type with a group_separator")
+        if separator in name or len(name) > KEY_BYTES_MAX:
+            raise BadRequest(
+                f"group must be the text before the first {_quoted(separator)} in a key, got"
+                f" {_quoted(name)}"
+            )
+        query = self._replace(group=name + separator)
+        return query.narrowed_to(name, _prefix_end(query.group)) if self.field == KEYS else query
 
     def in_order(self, rows: Iterable[bytes]) -> list[bytes]:
         """Sort rows or boundaries into the order of the results."""
@@ -99,10 +128,14 @@ class Completeness:
     """Passed to a listing, count or query to allow a partial result, and to learn if it is one.
 
     Attributes:
-        is_partial: it has continued where it would otherwise have failed or waited for hints.
+        allows_partial: it continues where it would otherwise fail or wait for hints.
+        is_partial: it has done so, or only stand-ins have responded.
+        is_from_stand_ins: no primary of its group has responded. Like a read, it succeeds anyway.
     """
 
+    allows_partial: bool = True
     is_partial: bool = False
+    is_from_stand_ins: bool = False
 
 
 def prefix_query(bucket: Bucket, prefix: bytes) -> RangeQuery:
@@ -111,10 +144,12 @@ def prefix_query(bucket: Bucket, prefix: bytes) -> RangeQuery:
 
 
 def _rows_with_prefix(bucket: Bucket, field: bytes, prefix: bytes) -> RangeQuery:
+    return RangeQuery(encode_bucket(bucket), field, prefix, _prefix_end(prefix))
+
+
+def _prefix_end(prefix: bytes) -> bytes:
     stem = prefix.rstrip(b"\xff")
-    return RangeQuery(
-        encode_bucket(bucket), field, prefix, stem and stem[:-1] + bytes([stem[-1] + 1])
-    )
+    return stem and stem[:-1] + bytes([stem[-1] + 1])
 
 
 @dataclass(frozen=True, slots=True)

@@ -239,6 +239,7 @@ def draft_share(
         among=tuple(sorted(among.values())),
         conflicts=conflicts,
         datatype=datatype,
+        group_separator=properties.group_separator,
         claims=among.get(asked.claims, asked.claims),
         since=version,
         version=version,
@@ -395,6 +396,13 @@ def _conflict(
         here = share.datatype or "none"
         there = other.datatype or "none"
         return f"its data type is {here} here, but {there!s:.40} in {name}"
+    if other.group_separator != share.group_separator:
+        here = repr(share.group_separator)[1:] if share.group_separator else "none"
+        there = repr(other.group_separator)[1:] if other.group_separator else "none"
+        return (
+            f"its group_separator is {here} here, but {there:.40} in {name}; create the type with"
+            " the same separator in both regions"
+        )
     # The region that takes over conditional writes must change its config last, so that two regions
     # never decide them at the same time.
     if other.claims != share.claims and (before is None or share.claims == region_config.me):

@@ -139,6 +139,8 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             deletes. Regions need not agree on it.
         era: changes when this region joins it, so that the region's earlier flushes of the bucket
             do not count (`core/objects/generations.py`).
+        group_separator: that of its bucket type; b"" if none. Keys cross regions with their tags,
+            so a region with another separator would store them where its reads do not look.
     """
 
     prefix: Annotated[bytes, msgspec.Meta(min_length=2)]
@@ -152,6 +154,7 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     version: int = _always_encoded(1)
     deletes_win: bool = False
     era: Annotated[int, msgspec.Meta(ge=0, lt=2**31)] = 0
+    group_separator: bytes = b""
 
     @property
     def bucket(self) -> Bucket:
@@ -267,7 +270,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         # Regions may have recorded the default policy under either name (`with_current_policy`).
         conflicts = Conflicts.LATEST if share.conflicts is Conflicts.CAUSAL else share.conflicts
         agreed = share.prefix, share.origin, conflicts, share.datatype, share.claims, gone
-        return blake2b(_encode(agreed), digest_size=8).digest()
+        return blake2b(_encode(agreed) + share.group_separator, digest_size=8).digest()
 
     def with_region(self, region: Region) -> "RegionConfig":
         """The region config with a new or changed region."""

@@ -55,6 +55,9 @@ def audit_share(registry: PropertyRegistry, share: Share) -> Iterator[Contradict
         if properties.datatype != share.datatype:
             name = "datatype"
             agreed = f"the data type {share.datatype or 'none'!r}"
+        elif properties.group_separator != share.group_separator:
+            name = "group_separator"
+            agreed = "another separator"
         elif properties.conflicts != share.conflicts:
             agreed = f"the conflict policy {_POLICY_NAMES[share.conflicts]}"
             name = "allow_mult"
@@ -67,7 +70,7 @@ def audit_share(registry: PropertyRegistry, share: Share) -> Iterator[Contradict
             f"{describe_property(registry, bucket, name)}, but it is shared with other regions"
             f" under {agreed}",
             f"restore the previous value of {name}, or run `{unshare}`",
-            is_unsafe=False,
+            is_unsafe=name == "group_separator",
         )
 
 

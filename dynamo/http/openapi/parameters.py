@@ -183,6 +183,12 @@ _QUERY: Final = (
         {"type": "string", "pattern": f"^{KEPT_ITEM}(,{KEPT_ITEM})*$"},
     ),
     _query_parameter("prefix", "Select only the keys that start with this prefix.", TEXT),
+    _query_parameter(
+        "group",
+        "Select only the keys of this group, and ask only its nodes. The bucket's type must have a"
+        " `group_separator`.",
+        TEXT,
+    ),
     _query_parameter("start", "The lowest key or term of a range, in either direction.", TEXT),
     _query_parameter("end", "The highest key or term of a range, in either direction.", TEXT),
     _query_parameter(

@@ -30,6 +30,7 @@ from dynamo.http.reply import (
     NO_BUCKET_TYPE,
     NO_PATH,
     NOT_ACCEPTABLE,
+    STAND_IN_LINE,
     UNSUPPORTED_MEDIA_TYPE,
     VARY,
     HttpReply,
@@ -174,18 +175,22 @@ class BucketHandlers:
         return CHANGED
 
     async def count(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of the number of keys in a bucket."""
-        if "prefix" in parse_query(query):
-            raise BadRequest(
-                "counting does not support prefix; list the keys with that prefix instead"
-            )
+        """GET of the number of keys in a bucket, with a prefix or in a group."""
+        given = parse_query(query)
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         if not self._buckets.is_type_active(bucket := Bucket(target.bucket_type, target.bucket)):
             return NO_BUCKET_TYPE
-        completeness = parse_allow_partial(parse_query(query))
-        count = await self._buckets.count_keys(bucket, KEYS_TIMEOUT_MS / 1000, completeness)
-        return json_reply({"count": count, **partial_field(completeness)})
+        completeness = parse_allow_partial(given)
+        count = await self._buckets.count_keys(
+            bucket,
+            KEYS_TIMEOUT_MS / 1000,
+            completeness,
+            prefix=parse_name("prefix", given),
+            group=parse_name("group", given),
+        )
+        body = json_bytes({"count": count, **partial_field(completeness)})
+        return HttpReply(200, JSON + VARY + stand_in_line(completeness), body)
 
     # -- lists -----------------------------------------------------------------------------------
 
@@ -194,8 +199,10 @@ class BucketHandlers:
     ) -> HttpReply | StreamedReply:
         """GET of a bucket's keys. The old path `/riak/BUCKET` shows its properties as well."""
         given = parse_query(query)
-        # A prefix implies a listing, except in the old path, where `keys` selects the permission.
-        is_implied = "prefix" in given and target.style is not PathStyle.OLD
+        # A prefix or group implies a listing, except in the old path, where `keys` selects the
+        # permission.
+        selects_keys = "prefix" in given or "group" in given
+        is_implied = selects_keys and target.style is not PathStyle.OLD
         keys_mode = given.get("keys", "true" if is_implied else None)
         lists = keys_mode in ("true", "stream")
         # `/riak/BUCKET` without `keys` reads only properties, so `timeout` is ignored.
@@ -210,24 +217,30 @@ class BucketHandlers:
         if target.style is PathStyle.OLD and given.get("props") != "false":
             first = self._properties(target) or {}
         if not lists:
-            if keys_mode != "false" and (asks_keys or "prefix" in given):
+            if keys_mode != "false" and (asks_keys or selects_keys):
                 raise _missing_listing_mode("keys")
-            names = ("prefix", "reverse", "sloppy_quorum", "timeout", "allow_partial")
+            names = ("prefix", "group", "reverse", "sloppy_quorum", "timeout", "allow_partial")
             request.warnings += ignored_parameters(names, given, "without keys=true")
             lists_nothing = target.style is PathStyle.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
         options = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
-        prefix = given["prefix"].encode("utf-8", "surrogateescape") if "prefix" in given else None
+        prefix = parse_name("prefix", given)
         completeness = parse_allow_partial(given)
         reverse = parse_flag("reverse", given)
         pages = self._buckets.list_keys(
-            bucket, timeout_s, options, prefix, completeness, reverse=reverse
+            bucket,
+            timeout_s,
+            options,
+            prefix,
+            completeness,
+            reverse=reverse,
+            group=parse_name("group", given),
         )
         if keys_mode == "true":
             return await self._buffered_reply("keys", pages, completeness, first)
         is_old = target.style is PathStyle.OLD
         chunks = _stream_pages("keys", await begin_pages(pages), completeness, first, old=is_old)
-        return StreamedReply(JSON + VARY, chunks)
+        return StreamedReply(JSON + VARY + stand_in_line(completeness), chunks)
 
     async def read_bucket_list(
         self, request: HttpRequest, target: PathNames, query: str
@@ -253,14 +266,14 @@ class BucketHandlers:
         self,
         name: str,
         pages: AsyncIterator[list[bytes]],
-        completeness: Completeness | None,
+        completeness: Completeness,
         first: Mapping[str, object],
     ) -> HttpReply:
         listed = await self.buffered_lists.join_pages(
             list(map(name_as_text, page)) async for page in pages
         )
         head = json_bytes({**first, **partial_field(completeness), name: []}).removesuffix(b"]}")
-        return HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
+        return HttpReply(200, JSON + VARY + stand_in_line(completeness), b"%b%b]}" % (head, listed))
 
 
 def parse_flag(name: str, given: Mapping[str, str]) -> bool:
@@ -271,14 +284,24 @@ def parse_flag(name: str, given: Mapping[str, str]) -> bool:
     return value.lower() == "true"
 
 
-def parse_allow_partial(given: Mapping[str, str]) -> Completeness | None:
-    """A `Completeness` if the request accepts a partial result."""
-    return Completeness() if parse_flag("allow_partial", given) else None
+def parse_name(parameter: str, given: Mapping[str, str]) -> bytes | None:
+    """The bytes of a query parameter that holds a key's name, or a part of one."""
+    return given[parameter].encode("utf-8", "surrogateescape") if parameter in given else None
 
 
-def partial_field(completeness: Completeness | None) -> dict[str, object]:
+def parse_allow_partial(given: Mapping[str, str]) -> Completeness:
+    """A `Completeness` that says whether the request accepts a partial result."""
+    return Completeness(allows_partial=parse_flag("allow_partial", given))
+
+
+def stand_in_line(completeness: Completeness) -> str:
+    """The header that says that no primary of a group has responded, if that is so."""
+    return STAND_IN_LINE if completeness.is_from_stand_ins else ""
+
+
+def partial_field(completeness: Completeness) -> dict[str, object]:
     """The `partial` field, if the result so far may be incomplete."""
-    return {"partial": True} if completeness and completeness.is_partial else {}
+    return {"partial": True} if completeness.is_partial else {}
 
 
 async def begin_pages(pages: AsyncIterator[list[bytes]]) -> AsyncGenerator[list[bytes], None]:
@@ -331,7 +354,7 @@ def _timeout_s(given: Mapping[str, str], otherwise_ms: int) -> float:
 async def _stream_pages(
     name: str,
     pages: AsyncIterator[list[bytes]],
-    completeness: Completeness | None,
+    completeness: Completeness,
     first: Mapping[str, object],
     *,
     old: bool,

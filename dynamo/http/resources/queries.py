@@ -34,7 +34,9 @@ from dynamo.http.resources.buckets import (
     name_as_text,
     parse_allow_partial,
     parse_flag,
+    parse_name,
     partial_field,
+    stand_in_line,
     stream_error_json,
 )
 from dynamo.http.warning_texts import ignored_parameter
@@ -58,7 +60,7 @@ class _ResultRenderer:
         self,
         query: RangeQuery,
         max_rows: int | None,
-        completeness: Completeness | None,
+        completeness: Completeness,
         *,
         with_terms: bool,
     ) -> None:
@@ -128,6 +130,7 @@ class QueryHandlers:
             options=self._quorum_options(bucket, given),
             completeness=completeness,
             is_exact=target.key == (target.last or target.key),
+            group=parse_name("group", given),
         )
         with_terms = with_terms and range_query.field != KEYS  # there, each key is its own term
         if with_terms and not target.last:
@@ -135,9 +138,8 @@ class QueryHandlers:
             request.warnings += (ignored_parameter("return_terms", "except in range queries"),)
         results = _ResultRenderer(range_query, max_rows, completeness, with_terms=with_terms)
         if given.get("stream") == "true":
-            return StreamedReply(
-                _MULTIPART + VARY, _stream_pages(await begin_pages(pages), results)
-            )
+            chunks = _stream_pages(await begin_pages(pages), results)
+            return StreamedReply(_MULTIPART + VARY + stand_in_line(completeness), chunks)
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         try:
@@ -149,7 +151,7 @@ class QueryHandlers:
             return _TIMED_OUT
         ending = json_bytes(results.final_fields())[1:-1]
         body = b'{"%b":[%b]%b}' % (results.name.encode(), listed, ending and b"," + ending)
-        return HttpReply(200, JSON + VARY, body)
+        return HttpReply(200, JSON + VARY + stand_in_line(completeness), body)
 
     def _quorum_options(self, bucket: Bucket, given: Mapping[str, str]) -> RequestOptions:
         """The query's `r`. Raises `BadRequest` if it is invalid for the bucket."""

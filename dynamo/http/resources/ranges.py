@@ -16,7 +16,13 @@ from dynamo.http.parameters import ObjectParameters, parse_parameters, parse_que
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import JSON, VARY, HttpReply
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.buckets import KEYS_TIMEOUT_MS, parse_allow_partial, parse_flag
+from dynamo.http.resources.buckets import (
+    KEYS_TIMEOUT_MS,
+    parse_allow_partial,
+    parse_flag,
+    parse_name,
+    stand_in_line,
+)
 from dynamo.http.resources.bulk import render_failure, render_found, rendering_steps
 from dynamo.http.resources.queries import parse_max_results
 
@@ -33,7 +39,9 @@ class RangeHandlers:
         """GET of one page of keys with their values."""
         api = self._api
         parameters = parse_parameters(query)
-        wanted = _parse_range(parse_query(query), parameters)
+        given = parse_query(query)
+        completeness = parse_allow_partial(given)
+        wanted = _parse_range(given, parameters)._replace(completeness=completeness)
         credentials = request.derived[credentials_in]
         # Without a `timeout`, the query and the reads each have their usual one.
         read_timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
@@ -49,9 +57,9 @@ class RangeHandlers:
             failed=sum(result.error is not None for result in results),
             results=results,
             continuation=page.continuation,
-            partial=wanted.completeness is not None and wanted.completeness.is_partial,
+            partial=completeness.is_partial,
         )
-        return HttpReply(200, JSON + VARY, to_json(body) + b"\n")
+        return HttpReply(200, JSON + VARY + stand_in_line(completeness), to_json(body) + b"\n")
 
     async def _render(
         self,
@@ -85,11 +93,7 @@ class RangeHandlers:
 
 
 def _parse_range(given: Mapping[str, str], parameters: ObjectParameters) -> RangeRequest:
-    bounds = {
-        name: given[name].encode("utf-8", "surrogateescape")
-        for name in ("prefix", "start", "end", "index")
-        if name in given
-    }
+    bounds = {name: parse_name(name, given) for name in ("prefix", "start", "end", "index")}
     max_results = RESULTS_DEFAULT
     if "max_results" in given:
         max_results = parse_max_results(given) or KEYS_MAX
@@ -99,5 +103,5 @@ def _parse_range(given: Mapping[str, str], parameters: ObjectParameters) -> Rang
         max_results=max_results,
         continuation=given.get("continuation"),
         options=parameters.options,
-        completeness=parse_allow_partial(given),
+        group=parse_name("group", given),
     )

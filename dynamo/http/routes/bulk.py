@@ -59,7 +59,7 @@ def routes() -> Iterator[HttpRoute]:
             },
             (
                 *("prefix", "start", "end", "index", "reverse", "max_results", "continuation"),
-                *("json", "allow_partial", *READING, "sloppy_quorum", "timeout"),
+                *("group", "json", "allow_partial", *READING, "sloppy_quorum", "timeout"),
             ),
             needs=(Permission.INDEX, Permission.GET),
             tag=OBJECTS,

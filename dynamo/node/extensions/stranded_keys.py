@@ -1,8 +1,8 @@
 """Refuses to start a node whose edited settings would make keys on its disk unreachable.
 
-Requests cannot remove a bucket type that has keys, or change its data type. An edit of the settings
-can, and the settings file does not say what it replaced. So each node records the definitions of
-its configured types, compares them at the next start, and searches the types that have changed.
+Requests cannot remove a bucket type that has keys, or change its data type or groups. An edit of
+the settings can, and the file does not say what it replaced. So each node records the definitions
+of its configured types, compares them at the next start, and searches the types that have changed.
 A start with unchanged settings reads no keys. An edited `n_val` needs no check, because the
 placement keeps the previous one until a rebalance has copied the keys.
 
@@ -28,7 +28,7 @@ from dynamo.core.cluster.levels import TYPE_RECORD_LEVEL, decode_level
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.datatypes.locks import has_any_lock
 from dynamo.core.encoding.codec import decode_siblings
-from dynamo.core.ids import Bucket, decode_key, type_prefix
+from dynamo.core.ids import Bucket, decode_key, group_separator_in, type_prefix
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.errors import BadRequest, CodecError, Corrupted, StartupError
 from dynamo.node.calls import await_commit
@@ -53,14 +53,16 @@ class _Definition(NamedTuple):
 
     datatype: str
     consistent: bool
+    group_separator: bytes = b""
 
 
 class _Hazard(NamedTuple):
-    """A change to a type, which strands all its live keys, or those that are not single objects."""
+    """A change to a type, which strands all its live keys, or those that it does not spare."""
 
     change: str
     remedy: str
     spares_single_objects: bool = False
+    spares_separator: bytes | None = None
 
 
 def _hazard_of_redefinition(before: _Definition, now: _Definition) -> _Hazard | None:
@@ -69,11 +71,21 @@ def _hazard_of_redefinition(before: _Definition, now: _Definition) -> _Hazard | 
             f"changes its datatype from {before.datatype or 'none'} to {now.datatype or 'none'}",
             f"use a new bucket type or, {_FLUSH}",
         )
+    if before.group_separator != now.group_separator:
+        return _hazard_of_regrouping(now)
     if now.consistent and not before.consistent:
         return _Hazard(
             "becomes consistent", "resolve or delete these keys", spares_single_objects=True
         )
     return None
+
+
+def _hazard_of_regrouping(now: _Definition) -> _Hazard:
+    return _Hazard(
+        "changes its group_separator",
+        f"use a new bucket type or, {_FLUSH}",
+        spares_separator=now.group_separator,
+    )
 
 
 class StrandedKeyCheck:
@@ -119,9 +131,9 @@ class StrandedKeyCheck:
     def _definition(self, name: bytes) -> _Definition | None:
         """A type's current definition; None if it is missing or inactive."""
         properties = self._view.properties.properties_of((name, b""))
-        return (
-            None if properties is None else _Definition(properties.datatype, properties.consistent)
-        )
+        if properties is None:
+            return None
+        return _Definition(properties.datatype, properties.consistent, properties.group_separator)
 
     def _configured_types(self) -> dict[bytes, _Definition]:
         registry = self._view.properties
@@ -166,6 +178,8 @@ class StrandedKeyCheck:
             if (now := self._definition(name)) is not None:
                 if before and (hazard := _hazard_of_redefinition(before, now)):
                     yield name, hazard
+                elif before is None and now.group_separator and registry.configured_type(name):
+                    yield name, _hazard_of_regrouping(now)
             elif registry.configured_type(name):
                 yield name, _Hazard("is inactive", _FLUSH)
             elif before or not registry.created_type(name):  # its activation may not be on disk
@@ -178,7 +192,9 @@ class StrandedKeyCheck:
         for name in filter(registry.configured_type, registry.active_flag_by_type()):
             if (created := registry.created_type(name)) and created.active:
                 properties = Properties.from_checked(created.all_properties, rw_is_set=False)
-                overridden[name] = _Definition(properties.datatype, properties.consistent)
+                overridden[name] = _Definition(
+                    properties.datatype, properties.consistent, created.group_separator
+                )
         return overridden
 
     # -- the disk --------------------------------------------------------------------------------
@@ -218,6 +234,8 @@ class StrandedKeyCheck:
 
     def _is_stranded(self, key: bytes, state: bytes, hazard: _Hazard) -> bool:
         if self._view.generations.is_flushed(key):
+            return False
+        if group_separator_in(key) == hazard.spares_separator:
             return False
         now_ms = self._now_ms()
         with suppress(CodecError):  # no settings make a malformed state readable

@@ -45,8 +45,7 @@ from dynamo.core.regions.facts import RegionFacts, join_region_facts
 from dynamo.core.regions.region_config import NAME as REGION_CONFIG
 from dynamo.core.users.records import join_users
 from dynamo.core.users.registry import UserRegistry
-from dynamo.errors import CodecError, LevelTooLow, NotReady
-from dynamo.version import VERSION
+from dynamo.errors import CodecError, NotReady
 
 log = logging.getLogger(__name__)
 
@@ -91,7 +90,7 @@ class ClusterView:
         self.properties = properties
         self.users = UserRegistry(may_compact=lambda: self.peers() <= self.reachable)
         self.regions = RegionFacts()
-        self.generations = GenerationRegistry(self.regions)
+        self.generations = GenerationRegistry(self.regions, properties.group_separators)
         self.level = LEVEL_MIN
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
@@ -192,25 +191,12 @@ class ClusterView:
         elif kind == GENERATION:
             self.facts.replace(fact := self.generations.apply(fact))
         elif kind == LEVEL:
-            self.level = max(decode_level(fact), LEVEL_MIN)
+            self.level = self.properties.level = max(decode_level(fact), LEVEL_MIN)
             self.facts.replace(fact)
         else:
             # Facts of unknown kinds come from newer releases. Pass them on, for rolling upgrades.
             self.facts.replace(fact)
         return fact
-
-    def require_level(self, level: int, feature: str) -> None:
-        """Check that the cluster has the feature level that `feature`, such as "this dump", needs.
-
-        Raises:
-            LevelTooLow: the cluster's feature level is too low.
-        """
-        if self.level < level:
-            raise LevelTooLow(
-                f"{feature} requires feature level {level}, but this cluster is at level"
-                f" {self.level}; upgrade all nodes to version {VERSION}, then run `dynamo cluster"
-                " upgrade`"
-            )
 
     def _check_placement(self, placement: Placement) -> None:
         if len(placement.replicas) != self.ring.partitions:

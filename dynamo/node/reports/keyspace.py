@@ -67,7 +67,7 @@ class KeySampler:
         found = []
         has_data = view.ring.placement is not None and not self._stores.refill.source_count_left
         for database in DATABASES:
-            prefix = view.generations.add_generation_tag(encode_bucket(database))
+            prefix = view.generations.add_tag(encode_bucket(database))
             properties = view.properties.properties_of(database)
             n = properties.n_val if properties and has_data else 0
             partitions = (

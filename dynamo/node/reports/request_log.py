@@ -135,9 +135,10 @@ class RequestLog(Part):
 
     def _slots(self, key: Key) -> Sequence[Slot]:
         properties = self._view.properties.properties_of((key.bucket_type, key.bucket))
-        if properties is None or not (encoded := _encoded_key(key)):
+        if properties is None or not _encoded_key(key):
             return ()
         sloppy = properties.read_quorum().sloppy
+        encoded = self._view.generations.encode_key(key)
         return self._view.route(encoded, properties.n_val, sloppy=sloppy).slots
 
     def _log_replica(self, request: LogClientRequestId, incoming: IncomingCall) -> None:

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from dynamo.core.cluster.levels import GROUPS_LEVEL
 from dynamo.rpc.messages.base import (
     ANY_EPOCH,
     EpochCheck,
@@ -14,6 +15,7 @@ from dynamo.rpc.messages.base import (
 )
 
 ROWS_MAX: Final = 500
+ROWS_BYTES_MAX: Final = 2**19
 PARTITIONS_MAX: Final = 2048
 """The limits of one `FindRows`, which is answered in one iteration of the event loop."""
 
@@ -128,6 +130,43 @@ class FindRows(Request[RowsPage]):
 )
 class FindRowsInReverse(FindRows):
     """Like `FindRows`, in descending order."""
+
+
+@reply(339)
+class GroupRowsPage(RowsPage):
+    """Like `RowsPage`, with the nodes that have announced hints of the group for the peer."""
+
+    hint_holders: Items[str]
+
+
+@request(
+    338,
+    fence=EpochCheck.ALL,
+    is_write=False,
+    awaits=Precondition.NOTHING,
+    is_step=True,
+    has_large_reply=True,
+    level=GROUPS_LEVEL,
+)
+class FindGroupRows(Request[GroupRowsPage]):
+    """Like `FindRows`, within one group, whose partition is the only one.
+
+    Attributes:
+        reverse, group: as in the `RangeQuery`.
+        stands_in_for: search the hints for this node; "" for the peer's own copies.
+    """
+
+    bucket: bytes
+    field: bytes
+    start: bytes
+    stop: bytes
+    partitions: Items[int]
+    limit: int
+    policy: int
+    epoch: int
+    reverse: bool
+    group: bytes
+    stands_in_for: str
 
 
 @reply(240)

@@ -3,11 +3,12 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted, StorageError
-from dynamo.storage.engine import Engine
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.hints.hint_format import (
     HintRow,
     hint_prefix,
@@ -298,6 +299,20 @@ class HintReader:
         return read_summary_page(
             self._engine, Table.HINTS, start, stop, limit, key_and_state, find_summaries
         )
+
+    def keys_between(
+        self, prefix: bytes, start: bytes, stop: bytes, limit: int, reverse: bool
+    ) -> tuple[list[bytes], list[bytes]]:
+        """The first storage keys of a range within one `hint_prefix`, and their readable keys."""
+        storage_keys = self._engine.keys(Table.HINTS, start, stop, limit, reverse=reverse)
+        keys = []
+        for storage_key in storage_keys:
+            if len(storage_key) < KEY_BYTES_MAX:
+                keys.append(storage_key.removeprefix(prefix))
+            elif record := self._engine.get(Table.HINTS, storage_key):
+                with suppress(Corrupted):
+                    keys.append(unseal_hint(storage_key, record)[0].key)
+        return storage_keys, keys
 
     def _summaries_at(
         self, target: NodeId, partition: int, bucket: bytes, storage_keys: Sequence[bytes]

@@ -8,7 +8,13 @@ import pytest
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import WorldOptions, until
-from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN, STOP_ALL_NODES, level_fact
+from dynamo.core.cluster.levels import (
+    LEVEL_MAX,
+    LEVEL_MIN,
+    STOP_ALL_NODES,
+    level_fact,
+    require_level,
+)
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.health_summary import Severity
 from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
@@ -101,12 +107,12 @@ def test_nodes_can_be_downgraded_until_upgrade_command():
         await asyncio.sleep(10)
         assert (levels(world), locks(world)) == ({LEVEL_MIN}, [LEVEL_MIN] * 3)
         with pytest.raises(LevelTooLow, match=f"requires feature level {LEVEL_MAX}"):
-            world.node("n1").view.require_level(LEVEL_MAX, "a new feature")
+            require_level(world.node("n1").view.level, LEVEL_MAX, "a new feature")
         await install(world, "n3", LEVEL_MIN)
         await install(world, "n3", LEVEL_MAX)
         await upgrade(world)
         assert (levels(world), locks(world)) == ({LEVEL_MAX}, [LEVEL_MAX] * 3)
-        world.node("n1").view.require_level(LEVEL_MAX, "a new feature")
+        require_level(world.node("n1").view.level, LEVEL_MAX, "a new feature")
 
     in_world(1, THREE, scenario)
 

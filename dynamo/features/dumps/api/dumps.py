@@ -9,6 +9,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynamo.core.buckets.property_rules import with_type_defaults
+from dynamo.core.cluster.levels import require_level
 from dynamo.core.dumps.tombstone_hold import TombstoneHold
 from dynamo.core.dumps.verdicts import OUTCOMES, Outcome, Verdict
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -148,7 +149,7 @@ class DumpService:
         """
         node = self._node
         header, dormant_notes = without_dormant_properties(preparation.header)
-        self._view.require_level(header.level, "this dump")
+        require_level(self._view.level, header.level, "this dump")
         for bucket in preparation.buckets:
             encode_bucket(bucket)  # validates the names
         plan = partial(
@@ -321,7 +322,7 @@ class DumpService:
         if self._view.regions.fenced:
             for key in request.keys:
                 self._view.regions.check_bucket_is_served(key)
-        keys = list(map(self._view.generations.add_generation_tag, request.keys))
+        keys = list(map(self._view.generations.add_tag, request.keys))
         if self._view.regions.region_config.prefixes:
             for key in keys:
                 self._view.regions.check_bucket_is_served(key)
@@ -336,10 +337,7 @@ class DumpService:
                 self._node.compare_with_regions(key)
         if request.pieces:
             await self._reader.chunks.restore_chunks(
-                [
-                    replace(piece, key=generations.add_generation_tag(piece.key))
-                    for piece in request.pieces
-                ]
+                [replace(piece, key=generations.add_tag(piece.key)) for piece in request.pieces]
             )
         verdicts = await self._restorer.restore_page(states, request, self._origin)
         self._restorer.require_current_generation(states)

@@ -26,7 +26,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
-from dynamo.core.ids import decode_key, generation_of, type_prefix, without_generation_tag
+from dynamo.core.ids import decode_key, generation_of, type_prefix, without_tag
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.dumps.commands.page_source import PageSource
 from dynamo.features.dumps.commands.page_spool import PageSpool
@@ -140,7 +140,7 @@ class TrackedPass:
                 return
             count = len(self._stale)
             if clock_s() >= until_s:
-                name = b"/".join(decode_key(without_generation_tag(min(self._stale))))
+                name = b"/".join(decode_key(without_tag(min(self._stale))))
                 self._give_up(
                     f"the key {name.decode(errors='backslashreplace')!r:.200} stays locked, or"
                     " transactions change it faster than it can be read; pause them, or raise"

@@ -261,10 +261,10 @@ class DumpReader:
         placement = self._view.placement  # a later one says nothing about these listings
         ring = self._view.ring
         generations = self._view.generations
-        prefix = generations.add_generation_tag(request.selection.encoded_key_prefix())
+        prefix = generations.add_tag(request.selection.encoded_key_prefix())
         listings = await self._listings(cursor, prefix)
         # This node has learned of a flush while the keys were listed, so list them again.
-        if prefix != generations.add_generation_tag(request.selection.encoded_key_prefix()):
+        if prefix != generations.add_tag(request.selection.encoded_key_prefix()):
             return DumpPage([], [], cursor)
         if cursor.after and cursor.after < self._generation_start(cursor.after):
             # The cursor's bucket was flushed during the dump. Skip its new keys in this partition:
@@ -358,7 +358,7 @@ class DumpReader:
 
     def _generation_start(self, key: bytes) -> bytes:
         """The prefix of all keys written to an encoded key's bucket since its last flush."""
-        return self._view.generations.add_generation_tag(bucket_and_type_prefixes(key)[0])
+        return self._view.generations.add_tag(bucket_and_type_prefixes(key)[0])
 
     async def _listings(self, cursor: DumpCursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
         """The next keys of each node that answers; some may not have the prefix."""

@@ -10,7 +10,7 @@ from itertools import takewhile
 from typing import Final
 
 from dynamo.core.datatypes.locks import has_lock_with_slot
-from dynamo.core.ids import without_generation_tag
+from dynamo.core.ids import without_tag
 from dynamo.core.objects.generations import Generation
 from dynamo.errors import Corrupted
 from dynamo.features.dumps.messages import FindSlots, SlotsFound, TrackedLocks, TrackLocks
@@ -128,7 +128,7 @@ class LockTracker(Part):
             return
         self._sequence += 1
         for number, session in list(self._sessions.items()):
-            if without_generation_tag(key).startswith(session.prefix):
+            if without_tag(key).startswith(session.prefix):
                 session.add(key, self._sequence)
                 if session.size_bytes > SESSION_BYTES_MAX:
                     self._end(number)

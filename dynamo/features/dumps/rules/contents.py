@@ -18,7 +18,7 @@ from dynamo.core.ids import (
     check_encoded_key,
     encode_bucket,
     type_prefix,
-    without_generation_tag,
+    without_tag,
 )
 from dynamo.errors import BadRequest, CodecError
 
@@ -254,8 +254,8 @@ class DumpPage(Struct, frozen=True):
 
     def without_generations(self) -> "DumpPage":
         """This page with plain encoded keys, so that it can be restored into any generation."""
-        pieces = [replace(piece, key=without_generation_tag(piece.key)) for piece in self.pieces]
-        return replace(self, keys=list(map(without_generation_tag, self.keys)), pieces=pieces)
+        pieces = [replace(piece, key=without_tag(piece.key)) for piece in self.pieces]
+        return replace(self, keys=list(map(without_tag, self.keys)), pieces=pieces)
 
     def concatenate(self, more: "DumpPage") -> "DumpPage":
         """This page and the next as one."""

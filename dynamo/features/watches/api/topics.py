@@ -9,7 +9,7 @@ from typing import Final, cast
 from dynamo.api.buckets import BucketService
 from dynamo.core import watch_limits as limits
 from dynamo.core.encoding.codec import decode_clock
-from dynamo.core.ids import Bucket, encode_bucket, without_generation_tag
+from dynamo.core.ids import Bucket, encode_bucket, without_tag
 from dynamo.core.queries.query import Completeness
 from dynamo.errors import DynamoError, ObjectTooLarge, Overloaded
 from dynamo.features.watches.api.followed_keys import SLOW_RETRY_S, FollowedKey, KeyFollower
@@ -342,7 +342,7 @@ class WatchTopics:
     def on_change(self, generation: bytes, clock: bytes) -> None:
         """Handle a node's report that it has stored a state."""
         try:
-            key = without_generation_tag(generation)
+            key = without_tag(generation)
             decoded = None if clock == ANY_CLOCK else decode_clock(clock)
             for early in self._registering.matching(key):
                 early.keys[key] = None

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from dynamo.core.ids import without_generation_tag
+from dynamo.core.ids import without_tag
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.errors import Overloaded, StorageError
 from dynamo.features.watches.rules.interests import Interest, InterestIndex
@@ -68,7 +68,7 @@ class HintSearch:
         oldest = self._hints.oldest_rows()
         while rows := await self._hints.steps.read_items(oldest, ROWS_AT_ONCE):
             for row in rows:
-                matching = prefixes.matching(without_generation_tag(row.key))
+                matching = prefixes.matching(without_tag(row.key))
                 if matching and await self._has_value(row):
                     for prefix in matching:
                         self._on_found(prefix, row.key)

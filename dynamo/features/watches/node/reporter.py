@@ -12,7 +12,7 @@ from itertools import starmap
 from typing import Final
 
 from dynamo.core.encoding.codec import clock_of
-from dynamo.core.ids import NodeId, without_generation_tag
+from dynamo.core.ids import NodeId, without_tag
 from dynamo.errors import NotReady, Overloaded
 from dynamo.features.watches.messages import (
     ChangeReport,
@@ -167,7 +167,7 @@ class ChangeReporter(Part):
     # -- changes ---------------------------------------------------------------------------------
 
     def _on_stored(self, key: bytes, state: bytes) -> None:
-        for sessions in self._watchers.matching(without_generation_tag(key)):
+        for sessions in self._watchers.matching(without_tag(key)):
             clock = clock_of(state)
             for session in sessions:
                 self._report(session, key, clock)
@@ -184,7 +184,7 @@ class ChangeReporter(Part):
 
     def _on_hint_stored(self, key: bytes, state: bytes) -> None:
         self._on_stored(key, state)
-        for sessions in self._watchers.matching(without_generation_tag(key)):
+        for sessions in self._watchers.matching(without_tag(key)):
             for session in sessions:
                 session.hinted.add(key, clock_of(state))
 

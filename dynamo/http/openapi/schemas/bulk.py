@@ -81,7 +81,8 @@ _MEANINGS: Final = {
     ),
     "index": "The position of the failed entry in the request, starting at 0.",
     "continuation": "Present if more results may follow, even if this page is short or empty.",
-    "partial": "Present if keys may be missing. Requires `allow_partial`.",
+    "partial": "Present if keys may be missing: with `allow_partial`, or if no primary of a"
+    " group responded.",
 }
 
 

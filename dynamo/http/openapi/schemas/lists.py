@@ -6,7 +6,9 @@ from typing import Final
 from dynamo.http.openapi.parts import TEXT, Json, array_schema, described_schema, schema_ref
 
 _PARTIAL_FIELD_SCHEMA: Final = described_schema(
-    "Present if keys may be missing or outdated. Requires `allow_partial`.", {"type": "boolean"}
+    "Present if keys may be missing or outdated: with `allow_partial`, or if no primary of a"
+    " group responded.",
+    {"type": "boolean"},
 )
 
 _CODE_FIELD_SCHEMA: Final = described_schema(

@@ -65,6 +65,7 @@ _SHOWN: Final[Mapping[str, Json]] = {
     "hll_precision": _whole_number(4, 16),
     "compression": {"type": "boolean"},
     "eviction": {"type": "string", "enum": [policy.value for policy in EvictionPolicy]},
+    "group_separator": {"type": "string", "minLength": 1, "maxLength": 1},
     "independent_keys": {"type": "boolean"},
     "linearizable_reads": {"type": "boolean"},
     "ttl_s": TTL_S,
@@ -98,6 +99,10 @@ _USES: Final = {
     "dvv_enabled": ("Stored for compatibility with Riak. Dotted version vectors are always used."),
     "dw": "The number of replicas that must commit a write to disk.",
     "eviction": "Which keys a node deletes when its disk is nearly full.",
+    "group_separator": (
+        "Keys with the same text before this character form a group, and share their replicas. It"
+        " can be set only when a bucket type is created."
+    ),
     "hll_precision": (
         "The base-2 logarithm of a HyperLogLog's size in bytes. It can only be lowered."
     ),

@@ -54,7 +54,7 @@ class DeadRunRecorder:
         if query.field == KEYS:
             prefix = storage_key[:PARTITION_BYTES] + query.bucket
         else:
-            prefix = field_prefix(query.bucket, query.field)
+            prefix = field_prefix(query.bucket, query.field, query.group)
         start = prefix if reverse else storage_key
         stop = next_storage_key(storage_key) if reverse else prefix_range_end(prefix)
         listed = self._engine.keys(self._spans.table, start, stop, RUN_KEYS_MAX, reverse=reverse)

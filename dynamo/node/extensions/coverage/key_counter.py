@@ -111,7 +111,7 @@ class KeyCounter(Part):
         """A partition's key count if R replicas agree on it; None if its keys must be listed."""
         view = self._view
         failed = coverage.failed
-        prefix = view.generations.add_generation_tag(coverage.prefix)
+        prefix = view.generations.add_tag(coverage.prefix)
         replicas = coverage.preference_list(partition)
         needs = coverage.requirements_for(replicas)
         request = CountKeys(partition, prefix, b"", coverage.conflicts, view.ring.epoch)

@@ -10,7 +10,8 @@ given a `Completeness`.
 The first pages of the next few partitions are requested ahead. Everything else is requested only
 when the client has taken what came before.
 
-A range of keys or of terms is found by asking each node once (`queries.py`).
+A range of keys or of terms is found by asking each node once (`queries.py`). Within one group, only
+the group's nodes are asked (`group_search.py`).
 """
 
 import logging
@@ -25,7 +26,7 @@ from collections.abc import (
     Sequence,
     Set,
 )
-from contextlib import aclosing, contextmanager, suppress
+from contextlib import aclosing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import filterfalse
@@ -53,6 +54,7 @@ from dynamo.errors import BadRequest, DeadlineExceeded, NotReady, Overloaded, Qu
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage.empty_gateways import EmptyGateways
+from dynamo.node.extensions.coverage.group_search import GroupSearch
 from dynamo.node.extensions.coverage.hint_survey import (
     TooManySilentNodes,
     complete_pages,
@@ -71,6 +73,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.work_budget import BYTES_PER_STEP
+from dynamo.rpc.messages.coverage import ROWS_MAX
 
 log = logging.getLogger(__name__)
 
@@ -126,6 +129,7 @@ class KeyLister(Part):
         self._work_budget = ctx.work_budget
         self._cluster_ms = time.synchronised_now_ms
         self._replica_timeout_s = ctx.config.replica_timeout_s
+        self._hedge_delay_s = ctx.config.hedge_delay_s or ctx.config.replica_timeout_s
         self._running_count = 0
         self._empty_gateways = EmptyGateways(view, send)
 
@@ -163,9 +167,19 @@ class KeyLister(Part):
         """
         whole = within or prefix_query(bucket, prefix or b"")
         is_range = prefix is not None or within is not None
+        if whole.group:
+            with suppress(BadRequest):
+                rows = self.find_rows(
+                    whole, quorum, conflicts, timeout_s=timeout_s, completeness=completeness
+                )
+                async with aclosing(rows):
+                    async for page in rows:
+                        whole = whole.rest_from(whole.boundary_after(page[-1]))
+                        yield page
+                return
 
         async def find(query: RangeQuery, coverage: ListingContext) -> _Pages:
-            if is_range:
+            if is_range and not query.group:
                 # With too few primaries, a partial scan finds more: it also asks the stand-ins.
                 with suppress(QuorumError, BadRequest, NotReady):
                     doubtful = frozenset() if coverage.is_partial else coverage.doubtful
@@ -219,9 +233,15 @@ class KeyLister(Part):
             Overloaded: too many listings are under way.
         """
         coverage = self.new_context(query.bucket, quorum, conflicts, timeout_s, completeness)
+        coverage.is_in_group = bool(query.group)
 
         def find(range_query: RangeQuery, context: ListingContext) -> _Pages:
             def search(part: RangeQuery) -> _Pages:
+                if part.group:
+                    read = partial(self._read_starts, context, part.field, part.bucket)
+                    report = completeness or Completeness()
+                    in_group = GroupSearch(part, context, read, report, self._hedge_delay_s)
+                    return in_group.pages(max_rows)
                 return self._search(part, context, None, max_rows, hint_reads)
 
             return (
@@ -230,9 +250,11 @@ class KeyLister(Part):
                 else search(range_query)
             )
 
-        with self.limit_concurrency(logs=False):
-            search_all = partial(self._in_current_generation, query, coverage, find)
-            async with aclosing(complete_pages(coverage, search_all)) as pages:
+        search_all = partial(self._in_current_generation, query, coverage, find)
+        pages = search_all() if query.group else complete_pages(coverage, search_all)
+        is_like_a_read = query.group and max_rows is not None and max_rows <= ROWS_MAX
+        with nullcontext() if is_like_a_read else self.limit_concurrency(logs=False):
+            async with aclosing(pages):
                 async for page in pages:
                     yield page
 
@@ -251,7 +273,7 @@ class KeyLister(Part):
         share = self._work_budget.new_share(coverage.remaining_s)
         has_begun = False
         while not has_begun:
-            prefix = generations.add_generation_tag(query.bucket)
+            prefix = generations.add_tag(query.bucket)
             pages = find(query._replace(bucket=prefix), coverage.with_prefix(prefix))
             async with aclosing(pages):
                 async for page in pages:
@@ -349,7 +371,7 @@ class KeyLister(Part):
                         yield sorted(names)
                 for name in sorted(in_doubt - listed):
                     bucket = encode_bucket(Bucket(bucket_type, name))
-                    whole = coverage.with_prefix(generations.add_generation_tag(bucket))
+                    whole = coverage.with_prefix(generations.add_tag(bucket))
                     if await self._holds_keys(HintedPartitionScan(scan.partition, whole)):
                         listed.add(name)
                         yield [name]
@@ -432,7 +454,7 @@ class KeyLister(Part):
             buckets_only=buckets_only,
             deadline_s=self._clock_s() + timeout_s,
             replica_timeout_s=self._replica_timeout_s,
-            completeness=completeness,
+            completeness=completeness if completeness and completeness.allows_partial else None,
             empty_gateways=self._empty_gateways.nodes,
         )
 

@@ -23,6 +23,7 @@ from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.coverage import (
     CountKeys,
+    FindGroupRows,
     FindRows,
     FindRowsInReverse,
     KeysCounted,
@@ -31,11 +32,17 @@ from dynamo.rpc.messages.coverage import (
     RowsPage,
 )
 
-PAGE_REQUESTS: Final = (ListKeys, CountKeys, FindRows, FindRowsInReverse)
-_PageRequest: TypeAlias = ListKeys | CountKeys | FindRows
+PAGE_REQUESTS: Final = (ListKeys, CountKeys, FindRows, FindRowsInReverse, FindGroupRows)
+_PageRequest: TypeAlias = ListKeys | CountKeys | FindRows | FindGroupRows
 
 SMALL_PAGE_KEYS: Final = 32
-_STEPS_PER_KEY: Final = {ListKeys: 16, CountKeys: 8, FindRows: 24, FindRowsInReverse: 24}
+_STEPS_PER_KEY: Final = {
+    ListKeys: 16,
+    CountKeys: 8,
+    FindRows: 24,
+    FindRowsInReverse: 24,
+    FindGroupRows: 24,
+}
 _ESTIMATES_MAX: Final = 1024
 
 

@@ -54,7 +54,7 @@ _Choices = list[tuple[Sequence[int], list[NodeId]]]
 
 def do_replicas_agree(digests: Sequence[int], replicas: int) -> bool:
     """Whether all replicas that were asked returned an index row, with the same state digest."""
-    return digests[0] != UNSURE and digests.count(digests[0]) == replicas
+    return UNSURE not in digests and digests.count(digests[0]) == replicas
 
 
 class IndexSearch:
@@ -118,9 +118,7 @@ class IndexSearch:
                 if isinstance(reply, BadRequest):
                     raise reply
                 if isinstance(reply, DynamoError) or not self._is_valid(reply):
-                    coverage.failed.add(node)
-                    why = reply if isinstance(reply, DynamoError) else "malformed reply"
-                    coverage.reasons[node] = str(why)
+                    self._record_failure(node, reply)
                 else:
                     pages.append(reply)
             if len(pages) == len(requests):
@@ -128,6 +126,11 @@ class IndexSearch:
                 for group, nodes in chosen:
                     replicas |= dict.fromkeys(group, len(nodes))
                 return replicas, pages
+
+    def _record_failure(self, node: NodeId, reply: RowsPage | DynamoError) -> None:
+        self._coverage.failed.add(node)
+        why = reply if isinstance(reply, DynamoError) else "malformed reply"
+        self._coverage.reasons[node] = str(why)
 
     def _choose_nodes(self) -> _Choices:
         """The nodes to ask about each group of partitions that have the same replicas."""
@@ -164,7 +167,7 @@ class IndexSearch:
         for group, nodes in chosen:
             for node in nodes:
                 by_node[node] += group
-        bucket, field, start, stop, reverse = self._query
+        bucket, field, start, stop, reverse, _ = self._query
         find = FindRowsInReverse if reverse else FindRows
         policy = self._coverage.conflicts
         epoch = self._coverage.view.ring.epoch

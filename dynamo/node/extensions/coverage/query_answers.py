@@ -7,6 +7,8 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from dynamo.core.hints.held_keys import group_entry
+from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.queries.query import RangeQuery, boundary_between
 from dynamo.core.queries.rows import (
     KEYS,
@@ -19,22 +21,29 @@ from dynamo.core.quorums.timing import serve_uncommitted_after_s
 from dynamo.errors import (
     BadRequest,
     Corrupted,
+    DeadlineExceeded,
+    DynamoError,
     NotReady,
     Overloaded,
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage.dead_runs import DeadRunRecorder
+from dynamo.node.extensions.coverage.group_hints import find_hinted_rows
 from dynamo.node.extensions.coverage.value_rows import NO_ROWS, IndexRowsCache, ObjectIndexRows
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, immediate_handler
+from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
+from dynamo.node.repair.awaited_hints import AwaitedHints
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.coverage import (
     PARTITIONS_MAX,
+    ROWS_BYTES_MAX,
     ROWS_MAX,
     UNSURE,
+    FindGroupRows,
     FindRows,
     FindRowsInReverse,
+    GroupRowsPage,
     RowsPage,
 )
 from dynamo.storage.candidates import Candidate, find_candidates
@@ -62,18 +71,26 @@ ALIKE_BYTES_MAX: Final = 64 * 2**20
 To sort such rows, all their objects are read in one event loop iteration.
 """
 
-_ROWS_BYTES_MAX: Final = 2**19
-
 _POLICIES: Final = frozenset(Conflicts)
+
+_Request = FindRows | FindGroupRows
 
 
 class LocalRangeQueryHandler(Part):
     """Answers a range or index query from this node's copies of some partitions."""
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, time: ClusterTime, stores: Stores
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
+        awaited_hints: AwaitedHints,
     ) -> None:
+        self._ctx = ctx
         self._view = view
+        self._hints = stores.hints
+        self._awaited_hints = awaited_hints
         self._stalled_s = serve_uncommitted_after_s(ctx.config.hedge_delay_s)
         self._engine = stores.engine
         self._objects = stores.objects
@@ -83,10 +100,43 @@ class LocalRangeQueryHandler(Part):
         self._cache = IndexRowsCache(self._now_ms, lambda: asyncio.get_running_loop().time())
 
     def handlers(self) -> Handlers:
-        return dict.fromkeys((FindRows, FindRowsInReverse), immediate_handler(self._find))
+        find = immediate_handler(self._find)
+        return {FindRows: find, FindRowsInReverse: find, FindGroupRows: self._on_group_query}
 
-    def _find(self, request: FindRows) -> RowsPage:
+    def _on_group_query(self, request: FindGroupRows, incoming: IncomingCall) -> None:
+        if not request.group or len(request.partitions) != 1:
+            raise BadRequest("a query within a group must name the group and its partition")
+        if request.stands_in_for:
+            self._check(request)
+            self._ctx.tasks.spawn(self._answer_from_hints(request, incoming), "search hints")
+            return
+        page = self._find(request)
+        entry = group_entry(request.bucket, request.group[:-1])
+        holders = self._awaited_hints.find_holders([entry])
+        incoming.respond(GroupRowsPage(page.rows, page.digests, page.until, list(holders)))
+
+    async def _answer_from_hints(self, request: FindGroupRows, incoming: IncomingCall) -> None:
+        target = NodeId(request.stands_in_for)
+        try:
+            if not is_node_id(target):
+                raise BadRequest("stands_in_for is not a valid node id")
+            async with asyncio.timeout_at(incoming.deadline_s):
+                page = await find_hinted_rows(
+                    self._hints, target, request.partitions[0], _query_of(request), request.limit
+                )
+        except TimeoutError:
+            incoming.respond(DeadlineExceeded(definite=True))
+        except DynamoError as error:
+            incoming.respond(error)
+        else:
+            incoming.respond(page)
+
+    def _find(self, request: _Request) -> RowsPage:
         self._check(request)
+        if not self._refill.has_all_data:
+            raise Corrupted("some keys may have been lost with the disk")
+        if request.field != KEYS and not self._terms.is_complete:
+            raise NotReady("values written before the upgrade are still being indexed")
         self._dead_spans(request).check_time(self._now_ms)
         if self._engine.is_cold:
             first = islice(self._candidates(request), request.limit + 1)
@@ -95,7 +145,7 @@ class LocalRangeQueryHandler(Part):
             )
         return self._page(request)
 
-    def _check(self, request: FindRows) -> None:
+    def _check(self, request: _Request) -> None:
         partitions = request.partitions
         if not 0 < request.limit <= ROWS_MAX or len(partitions) > PARTITIONS_MAX:
             raise BadRequest(
@@ -106,20 +156,16 @@ class LocalRangeQueryHandler(Part):
             raise BadRequest("partition number is out of range")
         if request.policy not in _POLICIES:
             raise BadRequest(f"{request.policy} is not a valid conflict policy")
-        if not self._refill.has_all_data:
-            raise Corrupted("some keys may have been lost with the disk")
-        if request.field != KEYS and not self._terms.is_complete:
-            raise NotReady("values written before the upgrade are still being indexed")
 
-    def _dead_spans(self, request: FindRows) -> DeadSpans:
+    def _dead_spans(self, request: _Request) -> DeadSpans:
         return self._objects.dead_spans if request.field == KEYS else self._terms.dead_spans
 
-    def _candidates(self, request: FindRows) -> Iterator[Candidate]:
+    def _candidates(self, request: _Request) -> Iterator[Candidate]:
         dead = self._dead_spans(request)
         query = _query_of(request)
         return find_candidates(self._engine, dead, query, request.partitions, request.limit)
 
-    def _page(self, request: FindRows) -> RowsPage:
+    def _page(self, request: _Request) -> RowsPage:
         self._cache.drop_unused()
         dead_runs = DeadRunRecorder(
             self._engine, self._objects, self._dead_spans(request), _query_of(request), self._now_ms
@@ -168,7 +214,7 @@ class _QueryPage:
 
     def __init__(
         self,
-        request: FindRows,
+        request: _Request,
         objects: ObjectStore,
         cache: IndexRowsCache,
         dead_runs: DeadRunRecorder,
@@ -183,7 +229,7 @@ class _QueryPage:
         self._dead_runs = dead_runs
         self._digests: dict[bytes, int] = {}
         self._candidates = self._read_bytes = 0
-        self._prefix = field_prefix(request.bucket, request.field)
+        self._prefix = field_prefix(request.bucket, request.field, self._query.group)
         # Cached, so that a value with thousands of index terms is read only once.
         self._rows_by_key: dict[bytes, _LocalRows | None] = {}
         self._starts: dict[tuple[bytes, bytes], dict[bytes, bytes]] = {}
@@ -287,7 +333,7 @@ class _QueryPage:
         page = RowsPage([], [], until)
         size_bytes = 0
         for row in self._query.in_order(self._digests):
-            if len(page.rows) == self._limit or size_bytes > _ROWS_BYTES_MAX:
+            if len(page.rows) == self._limit or size_bytes > ROWS_BYTES_MAX:
                 page.until = boundary_between(page.rows[-1], row)
                 break
             page.rows.append(row)
@@ -296,6 +342,8 @@ class _QueryPage:
         return page
 
 
-def _query_of(request: FindRows) -> RangeQuery:
-    reverse = isinstance(request, FindRowsInReverse)
-    return RangeQuery(request.bucket, request.field, request.start, request.stop, reverse)
+def _query_of(request: _Request) -> RangeQuery:
+    bounds = request.bucket, request.field, request.start, request.stop
+    if isinstance(request, FindGroupRows):
+        return RangeQuery(*bounds, request.reverse, request.group)
+    return RangeQuery(*bounds, isinstance(request, FindRowsInReverse))

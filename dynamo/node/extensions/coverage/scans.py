@@ -81,6 +81,7 @@ class ListingContext:
         empty_gateways: the gateways that are known to hold no hints.
         has_stand_ins: false if every node is a primary of every key. Hints then count towards no
             quorum, unless the cluster has just shrunk, so a doubtful node may replace a failed one.
+        is_in_group: its keys are read with the bucket's own quorum (`group_search.py`).
         failed: nodes that failed to answer; asked again only if nobody else is left.
         reasons: the error messages of failed nodes.
     """
@@ -100,6 +101,7 @@ class ListingContext:
     hint_slots: tuple[Slot, ...] = field(default=(), kw_only=True)
     empty_gateways: frozenset[NodeId] = field(default=frozenset(), kw_only=True)
     has_stand_ins: bool = field(default=True, kw_only=True)
+    is_in_group: bool = field(default=False, kw_only=True)
     failed: set[NodeId] = field(default_factory=set, init=False)
     reasons: dict[NodeId, str] = field(default_factory=dict, init=False)
     _first_counts: Counts = field(init=False)
@@ -126,11 +128,16 @@ class ListingContext:
         coverage._first_counts = self._first_counts
         return coverage
 
+    @property
+    def current_quorum(self) -> ReadQuorum:
+        """The listing's quorum, with the keys' present number of replicas."""
+        count = self._changed_count()
+        return self.quorum if count is None else replace(self.quorum, n=count.n)
+
     def read_quorum(self, key: bytes) -> ReadQuorum:
         """The quorum for reading one of the encoded keys now: as many primaries as list it."""
-        count = self._changed_count()
-        quorum = self.quorum if count is None else replace(self.quorum, n=count.n)
-        if self.is_partial or (not quorum.sloppy and not self.doubtful):
+        quorum = self.current_quorum
+        if self.is_partial or self.is_in_group or (not quorum.sloppy and not self.doubtful):
             return quorum
         preference = self.preference_list(self.view.ring.partition_of(key))
         # The read stays sloppy, so that it sees writes that are waiting for their disks.

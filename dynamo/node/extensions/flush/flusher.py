@@ -10,9 +10,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NoReturn
 
 from dynamo.core.buckets.property_settings import DATABASES
-from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.ids import GENERATION_MAX, Bucket, encode_bucket
 from dynamo.core.objects.generations import (
-    NUMBER_MAX,
     Generation,
     decode_generation,
 )
@@ -206,6 +205,6 @@ def _numbered(generation: Generation, number: int) -> Generation:
 
     Raises `ProtocolError` or `CodecError` if that number is not valid.
     """
-    if not 0 <= number <= NUMBER_MAX:
+    if not 0 <= number <= GENERATION_MAX:
         raise ProtocolError(f"{number} is not a valid generation number")
     return decode_generation(generation._replace(number=number).to_fact())

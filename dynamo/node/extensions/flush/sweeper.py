@@ -15,7 +15,7 @@ from itertools import compress
 from typing import Final
 
 from dynamo.core.cluster.facts import GENERATION, Fact
-from dynamo.core.ids import TAG_START, generation_tag
+from dynamo.core.ids import TAG_START, key_tag
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.calls import await_commit, await_commit_after_reads
@@ -126,13 +126,14 @@ class FlushedKeySweeper(Part):
         """
         # Keys written before the bucket's first flush have no generation tag, so they sort both
         # before and after the tagged keys.
-        before = bucket, bucket + generation_tag(below)
+        before = bucket, bucket + key_tag(below)
+        grouped = bucket + key_tag(0, b"\0"), bucket + key_tag(below, b"\0")
         behind = prefix_range_end(bucket + TAG_START) or b"", prefix_range_end(bucket) or b""
         prefixes = map(partition_prefix, range(self._partitions))
         ranges = [
             (prefix + start, prefix + stop)
             for prefix in prefixes
-            for start, stop in (before, behind)
+            for start, stop in (before, grouped, behind)
         ]
         for bounds in ranges:
             if (

@@ -14,7 +14,7 @@ from typing import Final
 from dynamo.core.cluster.levels import LOCKED_WRITES_LEVEL
 from dynamo.core.datatypes.operations import Operation, Result
 from dynamo.core.datatypes.versions import make_unpacker, pack
-from dynamo.core.ids import Key, NodeId, encode_key
+from dynamo.core.ids import Key, NodeId
 from dynamo.errors import CodecError, DynamoError, NotReady, OutcomeUnknown, Overloaded
 from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
@@ -70,7 +70,9 @@ class TransactionRouter(Part):
         contended = self._driver.recently_contended(transaction.operations)
         may_forward = contended and view.level >= LOCKED_WRITES_LEVEL
         if may_forward and transaction.can_be_combined and transaction.written_keys():
-            primaries = view.sort_lagging_last(view.primaries(encode_key(contended[0])))
+            primaries = view.sort_lagging_last(
+                view.primaries(view.generations.encode_key(contended[0]))
+            )
             node = next(filter(view.reachable.__contains__, primaries), view.me)
             if node != view.me and (reply := await self._forward(node, transaction, timeout_s)):
                 if reply.has_waited:

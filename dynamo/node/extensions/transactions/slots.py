@@ -106,9 +106,10 @@ class SlotPool:
         counts = {bucket: self._steps.quorums(bucket)[1].n for bucket in {key[:2] for key in keys}}
         highest = max(counts.values())
         replica_count = highest if view.level >= LOCKED_WRITES_LEVEL else 0
+        most_replicated = (key for key in keys if counts[key[:2]] == highest)
         candidates = [
-            frozenset(self._primaries(view.ring.partition_of(encode_key(key)), replica_count))
-            for key in islice((key for key in keys if counts[key[:2]] == highest), _CANDIDATES)
+            frozenset(self._primaries(view.ring.partition_of(encoded), replica_count))
+            for encoded in map(view.generations.encode_key, islice(most_replicated, _CANDIDATES))
         ]
         return replica_count, min(
             candidates, key=lambda nodes: (view.me not in nodes, len(nodes - view.reachable))

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from dynamo.core.encoding.codec import encode_siblings
-from dynamo.core.ids import Key, encode_key
+from dynamo.core.ids import Key
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.deletes import DeleteFindings, has_delete_target
 from dynamo.core.objects.late_writes import require_no_later_write
@@ -251,7 +251,7 @@ class DeleteSteps:
             QuorumError: too few nodes can be reached. The request had no effect (`definite`).
         """
         me = self._ctx.me
-        encoded = encode_key(key)
+        encoded = self._encode_key(key)
         route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
         if route.can_coordinate(me) or not primaries_before_me(me, route):
             self._writer.check_enough_reachable(encoded, quorum, trace)

@@ -7,7 +7,7 @@ from dynamo.core.regions.facts import RegionFacts
 
 def test_keys_are_droppable_only_after_flush_is_durable():
     generations, bucket = (
-        GenerationRegistry(RegionFacts()),
+        GenerationRegistry(RegionFacts(), {}),
         encode_bucket(Bucket(b"default", b"fruit")),
     )
     fact = generations.apply(

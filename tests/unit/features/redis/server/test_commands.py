@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.api import keys
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.ids import Bucket, Key, generation_tag
+from dynamo.core.ids import Bucket, Key, key_tag
 from dynamo.core.values import Value
 from dynamo.errors import NotReady, OutcomeUnknown, QuorumError
 from dynamo.features.redis.api.databases import DATABASES
@@ -147,9 +147,9 @@ async def test_sloppy_database_keeps_its_keys_if_the_flush_is_unavailable(monkey
 
 async def test_generation_prefix_is_reserved():
     async with front_end() as at:
-        assert "reserved" in await at.client.ask("MSET", "a", 1, generation_tag(1) + b"b", 2)
-        assert await at.client.ask("SET", b"b" + generation_tag(1), 2) == "OK"
-        assert await at.client.ask("KEYS", "*") == [b"b" + generation_tag(1)]
+        assert "reserved" in await at.client.ask("MSET", "a", 1, key_tag(1) + b"b", 2)
+        assert await at.client.ask("SET", b"b" + key_tag(1), 2) == "OK"
+        assert await at.client.ask("KEYS", "*") == [b"b" + key_tag(1)]
 
 
 async def test_invalid_key_rejects_whole_command():
