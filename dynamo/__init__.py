@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from dynamo.client.answers import Json, JsonObject
     from dynamo.client.bucket_requests import OnReceipt
     from dynamo.client.buckets import BucketClient
+    from dynamo.client.bulk.prefixes import IncompleteDeletion, PrefixDeletion, PrefixSize
     from dynamo.client.bulk.writes import Put
     from dynamo.client.client import Client
     from dynamo.client.codecs import JSON, TEXT, Codec
@@ -115,6 +116,7 @@ __all__ = [
     "Found",
     "GetOptions",
     "HllKey",
+    "IncompleteDeletion",
     "Increment",
     "Indexes",
     "Json",
@@ -131,6 +133,8 @@ __all__ = [
     "OutOfSpace",
     "Page",
     "PartialResultWarning",
+    "PrefixDeletion",
+    "PrefixSize",
     "Put",
     "PutOptions",
     "Quorum",
@@ -176,6 +180,7 @@ _EXPORTS = {
     "dynamo.client.answers": ("Json", "JsonObject"),
     "dynamo.client.bucket_requests": ("OnReceipt",),
     "dynamo.client.buckets": ("BucketClient",),
+    "dynamo.client.bulk.prefixes": ("IncompleteDeletion", "PrefixDeletion", "PrefixSize"),
     "dynamo.client.bulk.writes": ("Put",),
     "dynamo.client.client": ("Client",),
     "dynamo.client.codecs": ("JSON", "TEXT", "Codec"),

@@ -310,6 +310,8 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
 
     delete = _blocking_method(BucketClient.delete)
     delete_many = _blocking_method(BucketClient.delete_many)
+    measure_prefix = _blocking_method(BucketClient.measure_prefix)
+    delete_prefix = _blocking_method(BucketClient.delete_prefix)
     touch = _blocking_method(BucketClient.touch)
     counter = _wrap_method(BucketClient.counter, SyncCounterKey)
     set = _wrap_method(BucketClient.set, SyncSetKey)

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterable
+from dataclasses import asdict
 
 import click
 from click.core import ParameterSource
@@ -12,6 +13,7 @@ from dynamo.client.errors import Refused
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
+from dynamo.commands import prefixes
 from dynamo.commands.bucket_names import check_bucket_argument
 from dynamo.commands.bucket_sizes import show_bucket_sizes
 from dynamo.commands.conflicts import print_conflicts
@@ -239,52 +241,98 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
 
 
 @bucket.command(
-    epilog=help_examples("dynamo bucket count fruit", "dynamo bucket count --type redis 0")
+    epilog=help_examples(
+        "dynamo bucket count fruit",
+        "dynamo bucket count orders --prefix acme:",
+        "dynamo bucket count --type redis 0",
+    )
 )
 @with_node_options
 @options.bucket_type
+@options.prefix
 @_allow_partial
 @options.timeout_option(LISTING_S)
+@options.as_json
 @_name
 def count(
-    urls: list[str], bucket_type: str, allow_partial: bool, timeout_s: float, name: str
+    urls: list[str],
+    bucket_type: str,
+    prefix: str | None,
+    allow_partial: bool,
+    timeout_s: float,
+    as_json: bool,
+    name: str,
 ) -> None:
     """Count the keys in a bucket.
 
-    This scans the whole bucket.
+    Without --prefix, this scans the whole bucket. With --prefix, it reads the matching keys, and
+    also prints the size of their names and values. That size is not disk usage: it excludes
+    replicas, metadata and compression.
     """
     with SyncClient(urls, **given_credential_options()) as client:
         counted = client.bucket(name, bucket_type=bucket_type)
-        click.echo(counted.count_keys(timeout_s=timeout_s, allow_partial=allow_partial))
+        if prefix is None:
+            total = counted.count_keys(timeout_s=timeout_s, allow_partial=allow_partial)
+            document: JsonObject = {"keys": total}
+            text = str(total)
+        else:
+            size = prefixes.measure_with_progress(
+                counted, prefix, timeout_s, allow_partial=allow_partial
+            )
+            document = asdict(size)
+            text = prefixes.describe_size(size)
+    if as_json:
+        print_json(document)
+    else:
+        click.echo(text)
 
 
 @bucket.command(
-    epilog=help_examples("dynamo bucket flush cache", "dynamo bucket flush --type redis 0")
+    epilog=help_examples(
+        "dynamo bucket flush cache",
+        "dynamo bucket flush orders --prefix acme:",
+        "dynamo bucket flush --type redis 0",
+    )
 )
 @with_node_options
 @options.bucket_type
+@options.prefix
 @click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @_name
-def flush(urls: list[str], bucket_type: str, yes: bool, name: str) -> None:
-    """Delete all keys in a bucket.
+def flush(urls: list[str], bucket_type: str, prefix: str | None, yes: bool, name: str) -> None:
+    """Delete all keys in a bucket, or those with a prefix.
 
     Prompts for confirmation. The bucket's properties are kept. A flush is fast regardless of the
     bucket's size, and applies to every region that replicates the bucket. The keys can be recovered
     only from a dump.
+
+    With --prefix, the command shows a preview, and then deletes the keys individually. It names
+    each key that failed or was written concurrently, and then exits with status 1. It is safe to
+    run it again, also after an interruption.
     """
+    if prefix == "":
+        raise click.UsageError(
+            "--prefix must not be empty; to delete all keys, run `dynamo bucket flush` without it"
+        )
     named = f"{as_one_line(name)} (type {as_one_line(bucket_type)})"
     with SyncClient(urls, **given_credential_options()) as client:
         flushed = client.bucket(name, bucket_type=bucket_type)
-        if not yes:
-            if not (sys.stdin and sys.stdin.isatty()):
-                click.echo(
-                    "Standard input is not a terminal; pass --yes to flush without confirmation.",
-                    err=True,
-                )
-            click.confirm(
-                f"Permanently delete all keys in {named}, in every region that it is replicated"
-                " to?",
-                abort=True,
-            )
-        flushed.flush()
-    click.echo(f"flushed {named}; disk space will be reclaimed in the background")
+        if prefix is None:
+            if not yes:
+                _confirm_flush(f"all keys in {named}")
+            flushed.flush()
+            click.echo(f"flushed {named}; disk space will be reclaimed in the background")
+        elif expected_keys := prefixes.print_preview(flushed, prefix):
+            if not yes:
+                _confirm_flush(f"the keys that start with {prefix!r} in {named}")
+            prefixes.delete_with_progress(flushed, prefix, expected_keys)
+
+
+def _confirm_flush(selection: str) -> None:
+    if not (sys.stdin and sys.stdin.isatty()):
+        click.echo(
+            "Standard input is not a terminal; pass --yes to flush without confirmation.", err=True
+        )
+    click.confirm(
+        f"Permanently delete {selection}, in every region that it is replicated to?", abort=True
+    )

@@ -441,6 +441,23 @@ const scenarios = {
     assert.deepEqual(await bucket.deleteMany(["k1", "bad"]), [true, false]);
   },
 
+  async delete_prefix_reports_concurrent_writes_and_failures() {
+    for (const type of ["default", "consistent"]) {
+      const bucket = new Client(n1).bucket("b", { type });
+      await bucket.putMany({ "a:1": 1, "a:2": 2 });
+      let beforeDelete = () => bucket.update("a:2", increment);
+      const url = await proxy((request) => request.url.includes("bulk/delete") && beforeDelete());
+      const proxied = new Client(url).bucket("b", { type });
+      const remaining = [];
+      const done = await proxied.deletePrefix("a:", { onRemaining: (key) => remaining.push(key) });
+      assert.deepEqual([done, remaining], [{ deleted: 1, changed: 1, failed: 0 }, ["a:2"]]);
+      assert.deepEqual((await bucket.get("a:2")).values, [3]);
+      beforeDelete = () => "refuse";
+      const progress = { deleted: 0, changed: 0, failed: 1 };
+      await assert.rejects(proxied.deletePrefix("a:"), { code: "incomplete", progress });
+    }
+  },
+
   async transfers_keep_the_total() {
     const names = KEYS.slice(0, 3);
     const accountsOf = (client) => client.bucket("b", { type: "consistent" });

@@ -55,7 +55,7 @@ _TOPICS = {
         DeleteOptions UpdateOptions LoadOptions Session""",
     "Bulk operations": """
         BucketClient.get_many BucketClient.get_each BucketClient.put_many BucketClient.delete_many
-        Put""",
+        Put BucketClient.measure_prefix PrefixSize BucketClient.delete_prefix PrefixDeletion""",
     "Listings and queries": """
         Client.list_buckets BucketClient.list_keys BucketClient.count_keys BucketClient.query
         BucketClient.query_page Page BucketClient.range BucketClient.list_conflicts""",

@@ -13,12 +13,14 @@ export class DynamoError extends Error {
     message: string,
     details?: { status?: number; definite?: boolean; cause?: unknown },
   );
-  /** A node's error code, or "conflict", "undecodable", "unreachable" or "bulk". */
+  /** A node's error code, or "conflict", "undecodable", "unreachable", "bulk" or "incomplete". */
   readonly code: string;
   /** The HTTP status, or 0 if the error does not come from a response. */
   readonly status: number;
   /** If false, the write may have taken effect, or may still do so. */
   readonly definite: boolean;
+  /** What `deletePrefix` has done, if the code is "incomplete". */
+  readonly progress?: PrefixDeletion;
 }
 
 /** At least one key of a bulk call has failed. It is `definite` only if no key was written. */
@@ -218,6 +220,31 @@ export interface UpdateOptions<T> extends ReadOptions, WriteOptions {
   retryS?: number;
 }
 
+export interface PrefixSize {
+  keys: number;
+  /** Names and values as a read returns them, including siblings. This is not disk usage. */
+  sizeBytes: number;
+  /** How many of the keys are large collections whose members `sizeBytes` omits. */
+  unmeasured: number;
+}
+
+export interface MeasurePrefixOptions extends Pick<FetchOptions, "timeoutS" | "allowPartial"> {
+  onProgress?: (size: PrefixSize) => void;
+}
+
+export interface PrefixDeletion {
+  deleted: number;
+  /** The keys that still exist because they were written concurrently. */
+  changed: number;
+  failed: number;
+}
+
+export interface DeletePrefixOptions extends Pick<FetchOptions, "timeoutS"> {
+  onProgress?: (progress: PrefixDeletion) => void;
+  /** Gets each key that was not deleted. There is no error if it was written concurrently. */
+  onRemaining?: (key: Key, error: DynamoError | undefined) => void;
+}
+
 export interface RangeOptions<T> extends GetOptions<T> {
   prefix?: Key;
   /** The lowest key or term, inclusive, also with `reverse`. A number needs an `_int` index. */
@@ -293,6 +320,10 @@ export interface Bucket<T> {
     keys: Iterable<Key | readonly [key: Key, options: { context?: string }]> & object,
     options?: DeleteManyOptions,
   ): Promise<boolean[]>;
+  /** Counts the keys that start with `prefix`, and adds up their size. This reads their values. */
+  measurePrefix(prefix: Key, options?: MeasurePrefixOptions): Promise<PrefixSize>;
+  /** Deletes the keys that start with `prefix`. If some fail, the error's code is `incomplete`. */
+  deletePrefix(prefix: Key, options?: DeletePrefixOptions): Promise<PrefixDeletion>;
 
   /** Yields existing keys in order. Pass `Key` as `K` if some keys are not UTF-8. */
   range<K extends Key = string>(

@@ -88,6 +88,10 @@ async function call(request) {
   if (method === "range") return items(bucket.range(options));
   const keys = key === undefined ? undefined : [key];
   if (method === "watch") return (await items(bucket.watch({ keys, ...options }), 1))[0];
+  if (method === "measurePrefix") {
+    const { sizeBytes, ...counts } = await bucket.measurePrefix(key, options);
+    return { ...counts, size_bytes: sizeBytes };
+  }
   if (method !== "editAndPut") return bucket[method](key, ...rest, options);
   const found = await bucket.get(key);
   found.value.push(...rest);

@@ -10,6 +10,7 @@ import math
 import subprocess
 import warnings
 from contextlib import AsyncExitStack, ExitStack
+from dataclasses import asdict
 from itertools import islice
 from pathlib import Path
 
@@ -85,6 +86,8 @@ def described(result):
             fields["values"].sort(key=json.dumps)
         state = {"exists": result.exists, "reached_primary": result.reached_primary}
         return {**fields, **state, "context": str(result.context)}
+    if isinstance(result, dynamo.PrefixSize | dynamo.PrefixDeletion):
+        return asdict(result)
     if isinstance(result, dynamo.Value):
         return {"$": "bytes", "content": list(result.body)}
     if isinstance(result, dict):

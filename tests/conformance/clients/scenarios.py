@@ -495,6 +495,30 @@ SCENARIOS = {
         ],
         endpoints=("proxy",),
     ),
+    **{
+        f"prefix is measured and deleted in a {bucket_type} bucket": Scenario(
+            [
+                call("put_many", [["a:1", 1], ["a:é", [22]], ["a", 3], ["b:1", 4]]),
+                call("put", special("bytes", [97, 58, 255]), 5, ttl_s=600),
+                call("measure_prefix", "a:").gives({"keys": 3, "size_bytes": 16, "unmeasured": 0}),
+                call("delete_prefix", "").fails("bad-request"),
+                call("delete_prefix", None).fails("bad-request"),
+                call("delete_prefix", "a:").gives({"deleted": 3, "changed": 0, "failed": 0}),
+                call("delete_prefix", "a:").gives({"deleted": 0, "changed": 0, "failed": 0}),
+                call("measure_prefix", "").gives({"keys": 2, "size_bytes": 6, "unmeasured": 0}),
+            ],
+            bucket_type=bucket_type,
+        )
+        for bucket_type in ("default", "consistent")
+    },
+    "prefix of data types is measured and deleted": Scenario(
+        [
+            call("set.add", "a:1", ["x"]).gives(ANY),
+            call("measure_prefix", "a:").gives({"keys": 1, "size_bytes": 8, "unmeasured": 0}),
+            call("delete_prefix", "a:").gives({"deleted": 1, "changed": 0, "failed": 0}),
+        ],
+        bucket_type="app-sets",
+    ),
     "each key of a bulk write fails by itself": Scenario(
         [
             call("put_many", [["a", 1], ["b", special("nan")], ["c", 3]]).fails(

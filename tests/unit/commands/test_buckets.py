@@ -104,3 +104,50 @@ async def test_flush_usage_errors_suggest_remedy(node):
     assert "--yes" in (await run(node, "bucket", "flush", "b")).stderr
     done = await run(node, "flush", "b")
     assert (done.exit_code, "dynamo bucket flush" in done.stderr) == (2, True)
+
+
+def serve_two_keys_with_prefix(node):
+    stored = {"status": 200, "context": "AQ==", "values": [{"value": "text"}]}
+    results = [{"key": "a:1", **stored}, {"key": "a:2", **stored}]
+    node.reports("/buckets/b/bulk/range", {"failed": 0, "results": results})
+
+
+async def test_count_with_prefix_prints_size(node):
+    serve_two_keys_with_prefix(node)
+    command = ("bucket", "count", "b", "--prefix", "a:")
+    assert (await run(node, *command)).stdout.startswith("2 keys, 14 bytes")
+    size = json.loads((await run(node, *command, "--json")).stdout)
+    assert size == {"keys": 2, "size_bytes": 14, "unmeasured": 0}
+
+
+async def test_flush_with_prefix_previews_and_requires_confirmation(node):
+    serve_two_keys_with_prefix(node)
+    done = await run(node, "bucket", "flush", "b", "--prefix", "a:")
+    assert (done.exit_code, "a:2" in done.stdout, "--yes" in done.stderr) == (1, True, True)
+    assert {method for method, *_ in node.asked} == {"GET"}
+
+
+async def test_flush_refuses_empty_prefix(node):
+    done = await run(node, "bucket", "flush", "b", "--prefix", "", "--yes")
+    assert (done.exit_code, "dynamo bucket flush" in done.stderr, node.asked) == (2, True, [])
+
+
+@pytest.mark.parametrize(
+    ("delete", "read", "exit_code", "summary"),
+    [
+        ({"status": 204}, {}, 0, "deleted 2 keys"),
+        ({"status": 204}, {"values": [{"value": "new"}]}, 1, "1 written concurrently, 0 failed"),
+        ({"status": 503, "error": "timeout"}, {}, 1, "0 written concurrently, 1 failed"),
+    ],
+)
+async def test_flush_with_prefix_names_remaining_keys(node, delete, read, exit_code, summary):
+    serve_two_keys_with_prefix(node)
+    for action, results in {
+        "delete": [{"status": 204}, delete],
+        "get": [{"status": 404}, read],
+    }.items():
+        body = json.dumps({"failed": 0, "results": results}).encode()
+        node.says(f"POST /buckets/b/bulk/{action}", body=body)
+    done = await run(node, "bucket", "flush", "b", "--prefix", "a:", "--yes")
+    assert (done.exit_code, "a:2" in done.stderr) == (exit_code, bool(exit_code))
+    assert summary in done.stdout

@@ -15,7 +15,9 @@ import {
   CLIENT,
   DELETE_ONE,
   DELETE_MANY,
+  DELETE_PREFIX,
   GET,
+  MEASURE_PREFIX,
   PUT,
   PUT_MANY,
   RANGE,
@@ -23,6 +25,7 @@ import {
   UPDATE,
   WATCH,
 } from "./options.js";
+import { deletePrefix, measurePrefix } from "./prefixes.js";
 import { rangeOf } from "./ranges.js";
 import { updateKeys } from "./transactions.js";
 import { Transport } from "./transport.js";
@@ -124,6 +127,10 @@ function bucketOf(scope) {
       putMany(scope, writes, checkOptions(options, PUT_MANY)),
     deleteMany: async (keys, options = {}) =>
       deleteMany(scope, keys, checkOptions(options, DELETE_MANY)),
+    measurePrefix: async (prefix, options = {}) =>
+      measurePrefix(scope, prefix, checkOptions(options, MEASURE_PREFIX)),
+    deletePrefix: async (prefix, options = {}) =>
+      deletePrefix(scope, prefix, checkOptions(options, DELETE_PREFIX)),
     async *range(options = {}) {
       yield* rangeOf(scope, checkOptions(options, RANGE));
     },

@@ -31,6 +31,7 @@ export async function readState(bucket, key, options) {
 
 /** Adds the members of a large set or map, which bulk reads and ranges only summarize. */
 export async function withMembers(bucket, key, state, options) {
+  if (options.keepsSummaries) return state;
   const isSummary = state.values?.some((entry) => datatypeOf(entry) === "summary");
   return (isSummary && (await readCollection(bucket, key, options))) || state;
 }

@@ -83,6 +83,18 @@ export const RANGE = {
   limit: "number",
   onPartial: "function",
 };
+/** @type {Table<api.MeasurePrefixOptions>} */
+export const MEASURE_PREFIX = {
+  timeoutS: "number",
+  onProgress: "function",
+  allowPartial: "boolean",
+};
+/** @type {Table<api.DeletePrefixOptions>} */
+export const DELETE_PREFIX = {
+  timeoutS: "number",
+  onProgress: "function",
+  onRemaining: "function",
+};
 /** @type {Table<api.WatchOptions<any>>} */
 export const WATCH = {
   prefix: NAME,
