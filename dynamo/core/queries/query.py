@@ -53,7 +53,7 @@ class RangeQuery(NamedTuple):
         """
         if name is None:
             group = self.start.partition(separator)[0] + separator if separator else b""
-            if not group or self.field != KEYS or not self.stop:
+            if self.group or not group or self.field != KEYS or not self.stop:
                 return self
             is_one_key = self.stop == self.start + b"\0"
             has_prefix = self.start.startswith(group) and self.stop <= _prefix_end(group)

@@ -18,7 +18,7 @@ Held = tuple[bytes | None, dict[NodeId, bytes]]
 
 def primaries(node: Node, key: Key, n: int = 3) -> list[NodeId]:
     """Who should hold a key, as a node sees it."""
-    return list(node.view.preference_list(encode_key(key), n).primaries)
+    return list(node.view.preference_list(node.view.generations.encode_key(key), n).primaries)
 
 
 def stored_key(world: World, key: Key) -> bytes:

@@ -11,7 +11,7 @@ from typing import Final
 from dynamo.api.buckets import BucketService
 from dynamo.api.keys import Work
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.ids import Bucket, Key, check_encoded_key
+from dynamo.core.ids import Bucket, Key, NodeId, check_encoded_key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import value_bytes
 from dynamo.core.versioning.siblings import DottedVersionVector
@@ -204,7 +204,10 @@ class KeyFollower:
         self._read_at(key, followed, max(due_s, followed.rest_until_s), Urgency.CHANGE)
 
     def _reaches_all_primaries(self, key: bytes) -> bool:
-        return self._view.reachable.issuperset(self._view.primaries(key))
+        return self._view.reachable.issuperset(self._primaries_of(key))
+
+    def _primaries_of(self, key: bytes) -> tuple[NodeId, ...]:
+        return self._view.primaries(self._view.generations.add_tag(key))
 
     def request_read(self, key: bytes, urgency: Urgency) -> None:
         """Start a read of a key, after any that is running."""
@@ -347,7 +350,7 @@ class KeyFollower:
         view = self._view
         if len(view.ring.nodes) <= n_val:
             return view.me in view.ring.nodes
-        return view.me in view.preference_list(key, n_val).primaries
+        return view.me in view.preference_list(view.generations.add_tag(key), n_val).primaries
 
     def _take_watches(self, followed: FollowedKey, *, is_changed: bool) -> Iterable[Watch]:
         """The watches that may need an event."""
@@ -464,7 +467,7 @@ class KeyFollower:
 
     def _awaits_return(self, key: bytes, needed_count: int) -> bool:
         """Whether too few primaries are reachable. `check_unsettled` ends the wait."""
-        primaries = self._view.primaries(key)
+        primaries = self._primaries_of(key)
         reachable_count = len(self._view.reachable.intersection(primaries))
         return reachable_count < min(needed_count, len(primaries))
 

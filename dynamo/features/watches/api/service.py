@@ -75,7 +75,7 @@ class WatchService(OpenStreams):
         self._ticks = count()
         self._timer: asyncio.TimerHandle | None = None
         self._unreachable: list[NodeId] = []
-        self._registering: dict[asyncio.Future[None], int] = {}
+        self._registering: dict[asyncio.Future[None], tuple[int, Interest]] = {}
         self._bucket_counts = Counter[Bucket]()
         self._bucket_settings: dict[Bucket, Hashable] = {}
         self._is_stopping = False
@@ -179,20 +179,20 @@ class WatchService(OpenStreams):
 
     async def _begin(self, watch: Watch) -> None:
         self._check_grants(watch)  # they may have been revoked since the request was checked
-        if self._unreachable:
-            watch.set_notice("status", self._renderer.status(self._unreachable))
+        if unreachable := self._unreachable_for(watch):
+            watch.set_notice("status", self._renderer.status(unreachable))
         with self._topics.keeping_reports(watch.interests[0]):
             if not all(map(self._topics.has, watch.interests)):
-                await self._wait_for_registration()
+                await self._wait_for_registration(watch.interests[0])
             try:
                 if not watch.has_ended:
                     self._topics.attach(watch)
             except Overloaded as error:
                 self._end(watch, error)
 
-    async def _wait_for_registration(self) -> None:
+    async def _wait_for_registration(self, interest: Interest) -> None:
         registered: asyncio.Future[None] = self._loop.create_future()
-        self._registering[registered] = self._subscriber.version
+        self._registering[registered] = self._subscriber.version, interest
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(REGISTRATION_S_MAX):
@@ -201,9 +201,9 @@ class WatchService(OpenStreams):
             self._registering.pop(registered, None)
 
     def _on_confirmed(self) -> None:
-        for registered, version in list(self._registering.items()):
-            if not self._subscriber.is_confirmed(version):
-                return
+        for registered, (version, interest) in list(self._registering.items()):
+            if not self._subscriber.is_confirmed(version, interest):
+                continue
             del self._registering[registered]
             if not registered.done():
                 registered.set_result(None)
@@ -239,10 +239,23 @@ class WatchService(OpenStreams):
         due = self._watches_by_slot[next(self._ticks) % _SLOTS]
         event = self._renderer.status(unreachable)
         for watch in self._slots_by_watch if is_changed else due:
-            watch.set_notice("status", event)
+            named = self._unreachable_for(watch)
+            watch.set_notice(
+                "status", event if named == unreachable else self._renderer.status(named)
+            )
         is_in_minority = bool(unreachable) and self._is_in_minority()
         for watch in self._moves.take_due(self._loop.time(), is_in_minority=is_in_minority):
+            route = self._subscriber.group_route(watch.interests[0])
+            if route and 2 * len(self._unreachable_for(watch)) < len(route.preference.primaries):
+                self._moves.add(watch, self._loop.time())  # the majority of its group is here
+                continue
             self._end(watch, NotReady("this node is cut off from most of the cluster; reconnect"))
+
+    def _unreachable_for(self, watch: Watch) -> list[NodeId]:
+        """The unreachable nodes; for a watch within one group, only that group's primaries."""
+        if self._unreachable and (route := self._subscriber.group_route(watch.interests[0])):
+            return [node for node in self._unreachable if node in route.preference.primaries]
+        return self._unreachable
 
     def _on_fact(self, fact: Fact) -> None:
         kind = fact.name[:1]
@@ -258,16 +271,25 @@ class WatchService(OpenStreams):
             }
             self._bucket_settings = settings
             if changed:
+                self._end_regrouped_watches()
                 self._topics.check_buckets(changed)
+
+    def _end_regrouped_watches(self) -> None:
+        separators = self._view.properties.group_separators
+        for watch in list(self._slots_by_watch):
+            separator = watch.interests[0].group[-1:]
+            if separator and separator != separators.get(watch.bucket.bucket_type):
+                self._end(watch, NotReady("the bucket's type was removed or replaced; reconnect"))
 
     def _settings_of(self, bucket: Bucket) -> Hashable:
         """What can change the result of a read in a bucket, although nothing is stored."""
         generation = self._view.generations.known.get(encode_bucket(bucket))
+        separator = self._view.properties.group_separators.get(bucket.bucket_type)
         try:
             properties = self._buckets.properties(*bucket)
-            return generation, properties.conflicts, properties.read_quorum()
+            return generation, separator, properties.conflicts, properties.read_quorum()
         except DynamoError:
-            return None
+            return separator
 
     def _check_grants(self, watch: Watch) -> None:
         needs = permissions_to_watch(is_range=watch.is_range)

@@ -40,6 +40,7 @@ class _Topic:
     Attributes:
         is_listed: a listing has succeeded, or none is needed.
         is_partial: the latest listing has failed, or may have missed keys.
+        is_from_stand_ins: no primary of its group responded to the latest successful listing.
         error: the event about the latest listing, if it has failed.
         counted: how many of its keys count towards the limits.
         deleted_bytes: the memory of the other keys, apart from their watches.
@@ -52,6 +53,7 @@ class _Topic:
         "deleted_bytes",
         "error",
         "interest",
+        "is_from_stand_ins",
         "is_listed",
         "is_partial",
         "keys",
@@ -66,6 +68,7 @@ class _Topic:
         self.keys: dict[bytes, None] = {}
         self.is_listed = not interest.is_range
         self.is_partial = False
+        self.is_from_stand_ins = False
         self.error = b""
         self.counted = 0
         self.deleted_bytes = 0
@@ -180,7 +183,7 @@ class WatchTopics:
             watch.set_notice("listing", topics[0].error)
         if topics[0].is_listed:
             keys = [key for topic in topics for key in topic.keys]
-            self._synchronize(watch, keys, is_partial=topics[0].is_partial)
+            self._synchronize(watch, keys, topics[0])
         elif early := self._registering.by_interest.get(topics[0].interest):
             for key in early.keys:
                 if topics[0].watches and key not in topics[0].keys:
@@ -217,13 +220,16 @@ class WatchTopics:
                 self._set_counted(interest.name, self._topics_with(interest.name), is_counted=True)
         return topic
 
-    def _synchronize(self, watch: Watch, keys: Iterable[bytes], *, is_partial: bool) -> None:
+    def _synchronize(self, watch: Watch, keys: Iterable[bytes], topic: _Topic) -> None:
         followed = self.follower.keys
         # A key that was read as deleted needs no event, and is read again when it changes.
         unshown = [
             key for key in keys if key not in watch.shown and not followed[key].is_certainly_absent
         ]
-        watch.announce_after(unshown, self._renderer.synced(is_partial=is_partial))
+        synced = self._renderer.synced(
+            is_partial=topic.is_partial, is_from_stand_ins=topic.is_from_stand_ins
+        )
+        watch.announce_after(unshown, synced)
         self.follower.show_current_states(watch, unshown)
 
     # -- keys ------------------------------------------------------------------------------------
@@ -406,7 +412,7 @@ class WatchTopics:
             topic.error = b""
             if is_news:
                 for watch in topic.watches:
-                    self._synchronize(watch, topic.keys, is_partial=is_partial)
+                    self._synchronize(watch, topic.keys, topic)
         finally:
             self._listing.remove(topic)
             self._loop.call_soon(self._start_listings)
@@ -441,6 +447,7 @@ class WatchTopics:
                         self._add_found_key(topic, key, Urgency.NEWCOMER)
                 if not topic.watches:
                     break
+        topic.is_from_stand_ins = completeness.is_from_stand_ins
         return completeness.is_partial
 
     def _on_listing_failed(self, topic: _Topic, error: DynamoError) -> None:

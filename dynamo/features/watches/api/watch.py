@@ -29,7 +29,7 @@ class EventRenderer(Protocol):
     def listing_error(self, error: DynamoError) -> bytes:
         """Why the keys of a range cannot be listed."""
 
-    def synced(self, *, is_partial: bool) -> bytes:
+    def synced(self, *, is_partial: bool, is_from_stand_ins: bool) -> bytes:
         """The end of the initial states. If they are partial, some keys may be missing."""
 
     def status(self, unreachable: Sequence[NodeId]) -> bytes:

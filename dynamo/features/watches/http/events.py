@@ -69,8 +69,10 @@ class JsonEventRenderer:
         """Why the keys of a prefix cannot be listed."""
         return _encode(_error_fields(error))
 
-    def synced(self, *, is_partial: bool) -> bytes:
+    def synced(self, *, is_partial: bool, is_from_stand_ins: bool) -> bytes:
         """The end of the initial states."""
+        if is_from_stand_ins:
+            return b'{"synced":true,"partial":true,"primaries":0}'
         return b'{"synced":true,"partial":true}' if is_partial else b'{"synced":true}'
 
     def status(self, unreachable: Sequence[NodeId]) -> bytes:

@@ -16,6 +16,7 @@ from dynamo.http.parameters import parse_query, query_entries, wants_json
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import StreamedReply
 from dynamo.http.request import Headers, HttpRequest
+from dynamo.http.resources.buckets import parse_name
 
 JSON_LINES: Final = "application/x-ndjson"
 EVENT_STREAM: Final = "text/event-stream"
@@ -35,6 +36,7 @@ class WatchHandlers:
 
     def __init__(self, api: Api) -> None:
         self._logins = api.logins
+        self._buckets = api.buckets
         self._own_address = api.own_http_address()
         self.service = api.installed[WatchService]
 
@@ -48,6 +50,10 @@ class WatchHandlers:
         if check := self._logins.check(credentials, request.origin, needs, bucket, keys=0):
             await check
         self.service.require_capacity(bucket, interests)
+        if interests[0].is_range:
+            separator = self._buckets.properties(*bucket).group_separator
+            group = parse_name("group", parse_query(query))
+            interests = [interests[0].in_group(bucket, separator, group)]
         # The other keys delay later requests. Checking them would always fail at a limit of one.
         for _ in interests[1:]:
             self._logins.charge_finished_request(credentials)
@@ -92,12 +98,15 @@ def _parse_interests(bucket: Bucket, query: str) -> list[Interest]:
             if len(value) > KEY_BYTES_MAX:
                 raise BadRequest(f"{name} must be at most {KEY_BYTES_MAX} bytes long")
             bounds[name] = value
+        elif name == "group":
+            bounds.setdefault("prefix", b"")
         elif name == "index":
             raise BadRequest("a watch selects keys by name, and cannot use an index: remove it")
     if bool(keys) == bool(bounds):
         raise BadRequest(
             "a watch needs either key parameters or one prefix or range, such as ?key=a&key=b,"
-            " ?prefix=list1/ or ?start=a&end=b; an empty prefix selects the whole bucket"
+            " ?prefix=list1/, ?start=a&end=b or ?group=ann; an empty prefix selects the whole"
+            " bucket"
         )
     if len(keys) > KEYS_MAX:
         raise BadRequest(

@@ -31,11 +31,11 @@ def routes() -> Iterator[HttpRoute]:
             lambda on: on.of_feature(WatchHandlers).watch,
             f"watch{style}Keys",
             "Stream the current and later states of keys. Name the keys with `key`, or select them"
-            " with any of `prefix`, `start` and `end`, which also requires the permission to list"
-            " keys. Both bounds are inclusive. The response has JSON lines, or server-sent events"
-            " if `Accept` asks for `text/event-stream`.",
+            " with any of `prefix`, `start`, `end` and `group`, which also requires the permission"
+            " to list keys. Both bounds are inclusive. The response has JSON lines, or server-sent"
+            " events if `Accept` asks for `text/event-stream`.",
             _STREAM,
-            (WATCHED_KEY, "prefix", "start", "end", "json"),
+            (WATCHED_KEY, "prefix", "start", "end", "group", "json"),
             needs=(Permission.GET,),
             tag=BUCKETS,
             no_store=True,

@@ -47,7 +47,8 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         ),
         clock=_VERSIONS["clock"],
         primaries=described_schema(
-            "Present if only stand-ins responded, in which case older values may be missing.",
+            "Present if only stand-ins responded, in which case older values or keys may be"
+            " missing.",
             _VERSIONS["primaries"],
         ),
         expired=described_schema("The key is missing because it has expired.", _TRUE),
@@ -63,7 +64,8 @@ SCHEMAS: Final[Mapping[str, Json]] = {
             _TRUE,
         ),
         unreachable=described_schema(
-            "The nodes that cannot be reached. It is sent when they change, and as a heartbeat.",
+            "The nodes that cannot be reached. It is sent when they change, and as a heartbeat."
+            " A watch within one group names only the group's primaries.",
             array_schema(NODE),
         ),
         ended=described_schema("This is the last event, and `error` has the reason.", _TRUE),

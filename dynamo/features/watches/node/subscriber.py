@@ -6,15 +6,20 @@ that watches nothing sends nothing.
 
 Nodes are told only the *scope* of a range, which is the prefix that its keys share, so the reported
 keys may lie outside all interests. Several ranges can have the same scope.
+
+All nodes are told of an interest in a group too, because any of them may become a stand-in or a
+primary, or be chosen by a coordinator with another view. But only those that a read would ask now
+are awaited, or cause a gap.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Set
 from functools import partial
 from itertools import count
 from typing import Final
 
-from dynamo.core.ids import NodeId
+from dynamo.core.cluster.preference_list import Route
+from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_bucket
 from dynamo.errors import DynamoError
 from dynamo.features.watches.messages import (
     ChangeReport,
@@ -112,9 +117,23 @@ class ChangeSubscriber:
                     del self._scope_counts[interest.scope]
                 self._record_change(interest)
 
-    def is_confirmed(self, version: int) -> bool:
-        """Whether all reachable nodes know the interests that this node had at a version."""
-        for node in self._view.reachable:
+    def group_route(self, interest: Interest) -> Route | None:
+        """The nodes of the group in which an interest lies; None if it lies in none."""
+        if not interest.group:
+            return None
+        view = self._view
+        bucket, _ = bucket_and_type_prefixes(interest.group)
+        properties = view.properties.properties_of(decode_bucket(bucket))
+        key = view.generations.add_tag(interest.group)
+        return properties and view.route(key, properties.n_val, sloppy=True)
+
+    def _needed_nodes(self, interest: Interest) -> Set[NodeId]:
+        route = self.group_route(interest)
+        return self._view.reachable if route is None else {slot.node for slot in route.slots}
+
+    def is_confirmed(self, version: int, interest: Interest) -> bool:
+        """Whether the nodes that an interest needs know all interests as of a version."""
+        for node in self._needed_nodes(interest):
             source = self._sources.get(node)
             if source is None or next(iter(source.unconfirmed.values()), version + 1) <= version:
                 return False
@@ -215,7 +234,7 @@ class ChangeSubscriber:
         for interest, version in sent.items():
             if source.unconfirmed.get(interest) == version:
                 del source.unconfirmed[interest]
-        self._report_gap(started, has_hidden_hints=reply.holds_hints)
+        self._report_gap(source.node, started, has_hidden_hints=reply.holds_hints)
         for on_confirmed in self.on_confirmed:
             on_confirmed()
         self._loop.call_soon(self._advance, source)
@@ -233,7 +252,9 @@ class ChangeSubscriber:
             return
         source.sequence = reply.sequence
         if reply.has_gap:
-            self._report_gap(list(self._watch_counts), has_hidden_hints=reply.holds_hints)
+            self._report_gap(
+                source.node, list(self._watch_counts), has_hidden_hints=reply.holds_hints
+            )
         for key, clock in reply.changes:
             for on_change in self.on_change:
                 on_change(key, clock)
@@ -243,7 +264,10 @@ class ChangeSubscriber:
         source.is_polling = False
         self._advance(source)
 
-    def _report_gap(self, interests: list[Interest], *, has_hidden_hints: bool) -> None:
+    def _report_gap(
+        self, node: NodeId, interests: list[Interest], *, has_hidden_hints: bool
+    ) -> None:
+        interests = [one for one in interests if not one.group or node in self._needed_nodes(one)]
         for on_gap in self.on_gap:
             on_gap(interests)
             if has_hidden_hints and interests:

@@ -20,12 +20,15 @@ class Interest(NamedTuple):
         name: the key, or a prefix that all keys of the range have.
         start: the range has no lower key.
         stop: the range has only lower keys; b"" for no such limit.
+        group: if not b"", the range has only keys of one group. This is the encoded bucket, the
+            group's name and the separator.
     """
 
     name: bytes
     is_range: bool
     start: bytes = b""
     stop: bytes = b""
+    group: bytes = b""
 
     @property
     def scope(self) -> Scope:
@@ -35,17 +38,29 @@ class Interest(NamedTuple):
     @property
     def size_bytes(self) -> int:
         """The size of its name and bounds."""
-        return len(self.name) + len(self.start) + len(self.stop)
+        return len(self.name) + len(self.start) + len(self.stop) + len(self.group)
 
     def is_within_bounds(self, key: bytes) -> bool:
         """Whether it includes a key of its scope."""
+        if self.group and not (key + self.group[-1:]).startswith(self.group):
+            return False
         return self.start <= key and (not self.stop or key < self.stop)
 
     def query(self, bucket: Bucket) -> RangeQuery:
         """The query for the keys of a range."""
         offset = len(encode_bucket(bucket))
-        query = prefix_query(bucket, self.name[offset:])
+        query = prefix_query(bucket, self.name[offset:])._replace(group=self.group[offset:])
         return query.narrowed_to(self.start[offset:], self.stop[offset:])
+
+    def in_group(self, bucket: Bucket, separator: bytes, name: bytes | None) -> "Interest":
+        """A range limited to a group, as by `RangeQuery.in_group`, which may raise `BadRequest`."""
+        query = self.query(bucket).in_group(separator, name)
+        if not query.group:
+            return self
+        group = query.bucket + query.group
+        scope = max(self.name, group[:-1], key=len)
+        stop = query.stop and query.bucket + query.stop
+        return Interest(scope, True, query.bucket + query.start, stop, group)
 
 
 def range_interest(
