@@ -555,7 +555,10 @@ class PropertyRegistry:
         self.group_separators.pop(bucket_type, None)
         if start.group_separator:
             self.group_separators[bucket_type] = start.group_separator
-        has_default_policy = bucket_type == DEFAULT_BUCKET_TYPE or bool(start.group_separator)
+        is_plain = not (start.given.get("consistent") or start.given.get("datatype"))
+        has_default_policy = bucket_type == DEFAULT_BUCKET_TYPE or bool(
+            start.group_separator and is_plain
+        )
         properties = Properties.from_checked(
             {**start.everything, **changes},
             rw_is_set="rw" in start.given or "rw" in changes,

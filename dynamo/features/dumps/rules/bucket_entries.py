@@ -13,11 +13,14 @@ from dynamo.core.buckets.property_audit import describe_bucket
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
+    GROUP_SEPARATOR,
     TYPE_DEFAULTS,
     coerce_properties,
+    group_separator_of,
 )
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.fact_json import decode_fact_body, to_json_text
+from dynamo.core.cluster.levels import GROUPS_LEVEL
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import BadRequest, CodecError
 from dynamo.features.dumps.rules.contents import BucketEntry, DumpHeader, KeySelection
@@ -48,7 +51,9 @@ def bucket_entries_of(registry: PropertyRegistry, selection: KeySelection) -> li
     entries = []
     for name, properties in found.items():
         changes = registry.stored_changes(name)
-        own = changes if name.bucket else effective_properties(properties)
+        own = dict(changes if name.bucket else effective_properties(properties))
+        if name.bucket or not properties.group_separator:
+            own.pop(GROUP_SEPARATOR, None)  # an application's property from an earlier release
         encoded = to_json_text({key: own[key] for key in own if key not in CLUSTER_SPECIFIC})
         if name.bucket:
             entries.append(BucketEntry(*name, encoded))
@@ -73,6 +78,8 @@ def _non_default_names(name: Bucket, given: Given) -> set[str]:
     defaults = DEFAULTS if name.bucket_type == DEFAULT_BUCKET_TYPE else TYPE_DEFAULTS
     if name.bucket_type == REDIS_TYPE:
         defaults = {**defaults, "sloppy_quorum": False}
+    elif group_separator_of(given):  # either value of `allow_mult` replaces the default policy
+        defaults = {**defaults, "allow_mult": None, "dvv_enabled": given.get("dvv_enabled")}
     return {name for name, value in given.items() if value != defaults.get(name)}
 
 
@@ -91,11 +98,13 @@ def transactional_types_of(header: DumpHeader) -> list[bytes]:
 
 
 def without_dormant_properties(header: DumpHeader) -> tuple[DumpHeader, list[str]]:
-    """Remove the properties that the dumped cluster ignored, but that would now delete data.
+    """Remove the properties that the dumped cluster ignored, but that now delete or move data.
 
     Returns the header without them, and a note for each type or bucket that had any.
     """
     dormant = dormant_property_names(header.level)
+    if header.level < GROUPS_LEVEL:
+        dormant.add(GROUP_SEPARATOR)
     if not dormant:
         return header, []
     entries = []

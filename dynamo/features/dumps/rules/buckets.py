@@ -16,6 +16,7 @@ from dynamo.core.buckets.property_audit import describe_bucket
 from dynamo.core.buckets.property_registry import CHANGED_BUCKETS_MAX, PropertyRegistry
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
+    GROUP_SEPARATOR,
     QUORUMS,
     QUORUMS_FROM_0,
     change_errors,
@@ -420,6 +421,13 @@ class _Planner:
             difference = f"has {setting} {ours:.80} here, and {theirs:.80} in the dump"
             if setting not in _MUST_MATCH or self.keep_properties:
                 self.plan.notes.append(f"{describe_bucket(name)} {difference}")
+            elif setting == "allow_mult" and _differ_only_by_grouping(
+                self._expected(name), planned
+            ):
+                self.plan.notes.append(
+                    f"warning: {describe_bucket(name)} {difference}; no value is hidden, but a"
+                    " write without a context adds a sibling only with allow_mult=true"
+                )
             elif setting in _SIBLING_POLICY and self._is_harmless_reset(name):
                 self.plan.notes.append(
                     f"warning: {describe_bucket(name)} was reset, and {difference}; reads still"
@@ -427,6 +435,13 @@ class _Planner:
                 )
             else:
                 self.plan.conflicts.append(f"{describe_bucket(name)} {difference}")
+
+
+def _differ_only_by_grouping(one: Given, other: Given) -> bool:
+    """Whether these have the built-in policies of a grouped and an ungrouped type, in any order."""
+    grouped, ungrouped = (one, other) if GROUP_SEPARATOR in one else (other, one)
+    is_one_grouped = GROUP_SEPARATOR in grouped and GROUP_SEPARATOR not in ungrouped
+    return is_one_grouped and has_default_policy(grouped) and keeps_siblings(ungrouped)
 
 
 def _capped_counts(given: Given, n_val: object, nodes: int) -> dict[str, int]:
