@@ -22,6 +22,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.reports.divergence import ComparisonCounts, count_compared_partitions
 from dynamo.core.reports.dots import RecentActorNames
+from dynamo.core.reports.fields import group_as_text
 from dynamo.core.reports.gossip import GossipReport
 from dynamo.core.reports.key_clocks import KeyClocks, siblings_and_clock_of
 from dynamo.core.reports.key_copies import KeyCopies
@@ -230,6 +231,7 @@ class AdminReports:
             stand_ins=list(map(self._describe_holder, preferred.stand_ins)),
             coordinator=coordinator,
             term=term,
+            group=group_as_text(encoded),
         )
 
     async def _coordinator_of(self, key: Key) -> tuple[int, NodeId | None]:

@@ -219,6 +219,6 @@ def locate(target: KeyTarget, as_json: bool) -> None:
     """Show which nodes store a key.
 
     Lists the key's primaries, followed by the stand-ins (fallback nodes) that are used when a
-    primary is unreachable.
+    primary is unreachable. If the bucket's type has a group_separator, also shows the key's group.
     """
     raise SystemExit(asyncio.run(key_requests.locate(target, plain_console(), as_json=as_json)))

@@ -125,6 +125,8 @@ async def locate(target: KeyTarget, console: "Console", *, as_json: bool) -> Exi
         print_json(report)
         return ExitStatus.DONE
     located = _parse_location(report)
+    if located.group is not None:
+        console.print(f"group {located.group!r}")
     console.print(f"partition {located.partition}")
     if located.coordinator is not None:
         console.print(f"coordinator {located.coordinator}, term {located.term}")

@@ -18,6 +18,7 @@ from dynamo.commands.one_node import POLL_S, connect_to_one_node
 from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
 from dynamo.commands.status_notes import expired_key_notes, restart_notes, stale_read_notes
 from dynamo.commands.status_survey import Survey
+from dynamo.commands.top import ask_group_notes
 from dynamo.commands.unfinished_work import UnfinishedWork
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.combined_health import (
@@ -238,14 +239,15 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
 
 
 async def _ask_traffic_notes(client: Client, health: Health) -> list[str] | None:
-    """The unusual keys and clients, if the user may see their names."""
+    """The unusual keys, groups and clients, if the user may see their names."""
     limits = [node.vitals.siblings_max for node in health.nodes if node.vitals]
     try:
         # Ask first, because a denied request is counted and logged.
         if not parse_report(await client.rights(), CallerRights).may_list_all_keys:
             return None
         traffic = parse_report(await client.traffic(), Traffic)
-        return list(traffic_notes(traffic, filter(None, limits)))
+        notes = traffic_notes(traffic, filter(None, limits))
+        return [*notes, *await ask_group_notes(client, traffic)]
     except DynamoError:
         return None
 

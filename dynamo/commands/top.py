@@ -3,6 +3,7 @@
 import asyncio
 import textwrap
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 import click
@@ -11,13 +12,16 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from dynamo.client.answers import JsonObject
+from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import connect_to_one_node, warn_of_silent_nodes
 from dynamo.commands.printing import escape_unprintable, print_json
+from dynamo.core.reports.bucket_sizes import BucketSizes
 from dynamo.core.reports.fields import KeyName
 from dynamo.core.reports.sampling import SAMPLE_EVERY
 from dynamo.core.reports.traffic import Traffic
+from dynamo.core.reports.traffic_notes import group_notes
 from dynamo.core.reports.traffic_rankings import (
     MANY_SIBLINGS_MIN,
     BusyBucket,
@@ -29,6 +33,7 @@ from dynamo.core.reports.traffic_rankings import (
 from dynamo.core.reports.traffic_workloads import ThrottledWorkload
 from dynamo.core.reports.wording import format_duration
 from dynamo.core.sizes import REPORTED_VALUE_BYTES_MIN
+from dynamo.errors import DynamoError
 from dynamo.terminal.options import with_node_options
 
 _COLUMNS: Final = 80
@@ -48,20 +53,32 @@ def top(urls: list[str], as_json: bool) -> None:
     Also shows the largest values, the keys with the most siblings, failures by error code, the
     workloads that are delayed or rejected, and the number of open watches. The report covers the
     HTTP and Redis requests of the last ten minutes. Rankings have up to five rows, or ten with
-    --json.
+    --json. Key groups that make some nodes much busier or fuller than the others are named last.
     """
-    report = asyncio.run(_fetch(urls))
+    report, notes = asyncio.run(_fetch(urls))
     traffic = parse_report(report, Traffic)
     if as_json:
-        print_json(report)
+        print_json({**report, "group_notes": notes} if notes else report)
     else:
         click.echo("\n".join(format_traffic(traffic)))
+        for note in notes:
+            click.echo("\n" + textwrap.fill(escape_unprintable(note), _COLUMNS))
     warn_of_silent_nodes(traffic.silent)
 
 
-async def _fetch(urls: Sequence[str]) -> JsonObject:
+async def _fetch(urls: Sequence[str]) -> tuple[JsonObject, list[str]]:
     async with connect_to_one_node(urls) as asked:
-        return await asked.client.traffic()
+        report = await asked.client.traffic()
+        return report, await ask_group_notes(asked.client, parse_report(report, Traffic))
+
+
+async def ask_group_notes(client: Client, traffic: Traffic) -> list[str]:
+    """Describe the key groups that unbalance the nodes. Disks are sampled only if groups exist."""
+    sizes = BucketSizes(buckets=())
+    if traffic.has_groups:
+        with suppress(DynamoError):
+            sizes = parse_report(await client.bucket_sizes(), BucketSizes)
+    return list(group_notes(traffic, sizes.large_groups))
 
 
 def format_traffic(traffic: Traffic) -> Iterator[str]:

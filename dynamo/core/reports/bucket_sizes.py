@@ -7,11 +7,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.reports.fields import Amount, Whole
+from dynamo.core.ids import Bucket, Key, NodeId
+from dynamo.core.reports.fields import Amount, GroupName, Whole, key_as_text
 
 BUCKETS_MAX: Final = 1000
 """The most buckets in a report. The largest are kept."""
+
+GROUP_NAME_BYTES_MAX: Final = 256
+_LARGE_GROUP_BYTES_MIN: Final = 10**6
 
 
 class NodeBucketSize(Struct, frozen=True, kw_only=True):
@@ -21,6 +24,22 @@ class NodeBucketSize(Struct, frozen=True, kw_only=True):
     bucket: bytes
     keys: Amount
     size_bytes: Whole
+    largest_group: bytes = b""
+    largest_group_bytes: Whole = 0
+
+
+class LargeGroup(GroupName, frozen=True):
+    """A key group that makes a node much fuller than others. Its name is cut at 256 bytes.
+
+    Attributes:
+        node: The node on which the group is the largest share of the data.
+        estimated_bytes: The size of the group's replica on that node.
+        share: That replica's share of the node's data, between 0 and 1.
+    """
+
+    node: NodeId
+    estimated_bytes: int
+    share: float
 
 
 class BucketSize(Struct, frozen=True, kw_only=True):
@@ -49,16 +68,45 @@ class BucketSizes(Struct, frozen=True, kw_only=True):
         buckets: Up to 1,000 buckets, largest first.
         withheld: The number of buckets omitted because the caller is not permitted to list them.
         silent: The nodes that did not respond.
+        large_groups: The key groups that unbalance the disks, in buckets whose keys the caller may
+            list.
     """
 
     buckets: Sequence[BucketSize]
     withheld: int = 0
     silent: Sequence[NodeId] = ()
+    large_groups: Sequence[LargeGroup] = ()
 
-    def with_permitted_buckets(self, may_list: Callable[[Bucket], bool]) -> "BucketSizes":
-        """This report with only the buckets that the caller `may_list`."""
-        permitted = [size for size in self.buckets if may_list(_bucket_of(size))]
-        return replace(self, buckets=permitted, withheld=len(self.buckets) - len(permitted))
+    def with_permitted_names(
+        self, may_see: Callable[[Bucket], bool], may_list: Callable[[Bucket], bool]
+    ) -> "BucketSizes":
+        """Keep the buckets that the caller `may_see`, and the groups of those it `may_list`."""
+        permitted = [size for size in self.buckets if may_see(_bucket_of(size))]
+        groups = [group for group in self.large_groups if may_list(_bucket_of(group))]
+        withheld = len(self.buckets) - len(permitted)
+        return replace(self, buckets=permitted, withheld=withheld, large_groups=groups)
+
+
+def find_large_groups(
+    reports: Mapping[NodeId, Sequence[NodeBucketSize] | None],
+) -> list[LargeGroup]:
+    """The groups that are a third of a node which stores 1.5 times as much as the emptiest one."""
+    totals = {
+        node: sum(size.size_bytes for size in report)
+        for node, report in reports.items()
+        if report is not None
+    }
+    found = []
+    for node, total in totals.items():
+        if total < 1.5 * min(totals.values()):
+            continue
+        for size in reports[node] or ():
+            group_bytes = min(size.largest_group_bytes, total)
+            if group_bytes >= max(total / 3, _LARGE_GROUP_BYTES_MIN):
+                name = key_as_text(Key(size.bucket_type, size.bucket, size.largest_group))
+                found.append(LargeGroup(*name, node, group_bytes, round(group_bytes / total, 2)))
+    found.sort(key=lambda group: group.share)
+    return list({(one.bucket_type, one.bucket, one.group): one for one in found}.values())
 
 
 def add_up_bucket_sizes(
@@ -97,7 +145,7 @@ def _add_up(name: Bucket, sizes: Mapping[NodeId, NodeBucketSize], replicas: floa
     )
 
 
-def _bucket_of(size: BucketSize) -> Bucket:
+def _bucket_of(size: BucketSize | LargeGroup) -> Bucket:
     return Bucket(
         size.bucket_type.encode(errors="surrogateescape"),
         size.bucket.encode(errors="surrogateescape"),

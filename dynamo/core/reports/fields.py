@@ -10,7 +10,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct, to_builtins
 
-from dynamo.core.ids import Key
+from dynamo.core.ids import Key, group_of
 
 Whole = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Amount = Annotated[float, Meta(ge=0, le=1e18)]
@@ -29,6 +29,20 @@ class KeyName(Struct, frozen=True):
     bucket_type: str
     bucket: str
     key: str
+
+
+class GroupName(Struct, frozen=True):
+    """A key group in one bucket. Bytes that are not valid UTF-8 appear as lone surrogates."""
+
+    bucket_type: str
+    bucket: str
+    group: str
+
+
+def group_as_text(encoded_key: bytes) -> str | None:
+    """The name of a key's group; None if its type is not grouped."""
+    group = group_of(encoded_key)
+    return None if group is None else group.decode("utf-8", "surrogateescape")
 
 
 def key_as_text(key: Key) -> Name:

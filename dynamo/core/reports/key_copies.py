@@ -163,7 +163,8 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
     """All copies of a key, and the result of merging them.
 
     Attributes:
-        hash: The key's hash in hexadecimal. Its leading bits determine the partition.
+        hash: The key's hash in hexadecimal, or that of its group. Its leading bits determine the
+            partition.
         copies: The copy on each primary, in order, followed by the copies on that primary's
             stand-ins.
         siblings: The siblings that remain after merging all copies, newest first. With the default
@@ -178,6 +179,7 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
         datatype: The data type of the bucket's keys, or empty if it has none.
         default_ttl_s: The bucket's default TTL, or 0 if it has none.
         is_ordered: Whether the bucket is an ordered Redis database.
+        group: The key's group, or null if its type has no `group_separator`.
     """
 
     hash: str
@@ -192,6 +194,7 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
     datatype: str = ""
     default_ttl_s: float = 0
     is_ordered: bool = False
+    group: str | None = None
 
 
 def summarize_copy(

@@ -130,6 +130,7 @@ class KeyLocation(Struct, frozen=True, kw_only=True):
         coordinator: The node that currently orders the key's commands. It is null if there is no
             such node, or the key is not in a Redis database.
         term: The coordinator's term, which increases whenever the partition gets a new coordinator.
+        group: The key's group, or null if its type has no `group_separator`.
     """
 
     partition: Whole
@@ -138,6 +139,7 @@ class KeyLocation(Struct, frozen=True, kw_only=True):
     stand_ins: Sequence[PreferenceListNode]
     coordinator: NodeId | None = None
     term: Whole = 0
+    group: str | None = None
 
 
 class CallerRights(Struct, frozen=True, kw_only=True):

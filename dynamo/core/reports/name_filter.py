@@ -48,10 +48,8 @@ class NameFilter:
     def apply(self, report: object) -> object:
         """The report without the names that the reader may not see."""
         match report:
-            case HiddenWrites():
+            case HiddenWrites() | BucketSizes():
                 return report.with_permitted_names(self._may_see, self._may_list)
-            case BucketSizes():
-                return report.with_permitted_buckets(self._may_see)
             case Regions():
                 return self._regions(report)
             case GossipReport() if not self.sees_all_buckets:

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import decode_receipt, encode_receipt
-from dynamo.core.reports.fields import Amount, KeyName, Name, Whole
+from dynamo.core.reports.fields import Amount, GroupName, KeyName, Name, Whole
 from dynamo.core.reports.sampling import SAMPLE_EVERY, is_outlier, mean_of_others
 from dynamo.core.reports.traffic_rankings import (
     ROWS_MAX,
@@ -39,6 +39,8 @@ WINDOW_S: Final = 30
 SENT_ROWS_MAX: Final = 2 * ROWS_MAX
 """A node sends more rows than are shown, because one may rank high only in the cluster's total."""
 
+_HOT_GROUP_REQUESTS_S_MIN: Final = 10
+
 REQUESTS_MAX: Final = 10
 """The most slow requests shown, and the most failed ones, so that neither kind hides the other."""
 
@@ -63,6 +65,7 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
         distinct_keys: a lower bound on the number of keys sampled in that period.
         period_s: the period that the rankings cover.
         watches: the open watches.
+        groups: the busiest key groups during `recent_s`, as (group, n_val, requests per second).
     """
 
     requests_s: Amount
@@ -80,6 +83,13 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
     listings: Sequence[ListingCount] = ()
     workloads: Sequence[ThrottledWorkload] = ()
     watches: Whole = 0
+    groups: Sequence[tuple[Name, Whole, Amount]] = ()
+
+
+class HotGroup(GroupName, frozen=True):
+    """A key group whose replicas get at least twice as many reads and writes as other nodes."""
+
+    requests_s: float
 
 
 class HotKey(KeyName, frozen=True):
@@ -128,6 +138,8 @@ class Traffic(Struct, frozen=True, kw_only=True):
         workloads: The workloads with waiting, delayed or rejected requests, ordered by `waiting`,
             `rejected` and `waited_s`. Not sampled.
         watches: The number of open watches on the nodes that responded.
+        hot_groups: The key groups that unbalanced the load in the last 30 to 60 seconds.
+        has_groups: Whether any bucket type has a `group_separator`.
     """
 
     requests_s: float
@@ -145,10 +157,14 @@ class Traffic(Struct, frozen=True, kw_only=True):
     listings: Sequence[ListingCount] = ()
     workloads: Sequence[ThrottledWorkload] = ()
     watches: int = 0
+    hot_groups: Sequence[HotGroup] = ()
+    has_groups: bool = False
 
 
-def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Traffic:
-    """Add up the traffic of all nodes."""
+def traffic_of(
+    reports: Mapping[NodeId, NodeTraffic | None], now_ms: int, ring_nodes: int = 0
+) -> Traffic:
+    """Add up the traffic of all nodes, of which `ring_nodes` store data."""
     told = {node: report for node, report in reports.items() if report is not None}
     requests = [(node, request) for node, report in told.items() for request in report.notable]
     shown = []
@@ -194,7 +210,24 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
         listings=most_listings((row for part in parts for row in part.listings), ROWS_MAX),
         workloads=most_throttled((row for part in parts for row in part.workloads), ROWS_MAX),
         watches=sum(part.watches for part in parts),
+        hot_groups=_hot_groups(list(parts), recent_s, ring_nodes),
     )
+
+
+def _hot_groups(reports: Sequence[NodeTraffic], recent_s: float, ring_nodes: int) -> list[HotGroup]:
+    rates = defaultdict[tuple[Name, int], float](float)
+    for report in reports:
+        for name, n_val, requests_s in report.groups:
+            rates[name, n_val] += requests_s
+    total = sum(report.requests_s for report in reports)
+    groups = []
+    for (name, n_val), rate in rates.items():
+        # Each of its replicas gets all of the group's requests, and a share of the others.
+        is_skewed = n_val < ring_nodes and rate >= (total - rate) * n_val / ring_nodes
+        is_measured = is_outlier(rate * recent_s / SAMPLE_EVERY, 0)
+        if is_skewed and is_measured and rate >= _HOT_GROUP_REQUESTS_S_MIN:
+            groups.append(HotGroup(*name, round(rate, 2)))
+    return sorted(groups, key=lambda group: -group.requests_s)[:ROWS_MAX]
 
 
 def _mean_recent_s(reports: Sequence[NodeTraffic]) -> float:

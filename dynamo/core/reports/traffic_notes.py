@@ -1,4 +1,4 @@
-"""Picks the keys and clients in the Traffic report that `dynamo status` points out.
+"""Picks the keys, groups and clients in the Traffic report that `dynamo status` points out.
 
 These notes are not part of the verdict, because only some observers may see key names.
 """
@@ -6,7 +6,8 @@ These notes are not part of the verdict, because only some observers may see key
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypeVar
 
-from dynamo.core.reports.fields import KeyName
+from dynamo.core.reports.bucket_sizes import LargeGroup
+from dynamo.core.reports.fields import GroupName, KeyName
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.traffic_rankings import BusyClient, BusyKey, EstimatedLoad
 from dynamo.core.reports.wording import format_duration
@@ -46,6 +47,31 @@ def traffic_notes(traffic: Traffic, sibling_limits: Iterable[int]) -> Iterator[s
             f"{_describe_key(key)} had {key.siblings:,} siblings {age} ago. At siblings_max, writes"
             " without the key's context are rejected."
         )
+
+
+def group_notes(traffic: Traffic, large_groups: Sequence[LargeGroup]) -> Iterator[str]:
+    """Describe the key groups that unbalance the nodes, and then the cause and the remedy."""
+    for large in large_groups:
+        yield (
+            f"{_describe_group(large)} makes its replicas much fuller than other nodes: it has"
+            f" about {large.estimated_bytes / 10**6:,.0f} MB, or {large.share:.0%} of the data on"
+            f" {large.node}."
+        )
+    for hot in traffic.hot_groups:
+        yield (
+            f"{_describe_group(hot)} makes its replicas much busier than other nodes: it gets about"
+            f" {hot.requests_s:,.0f} of {traffic.requests_s:,.0f} requests/s."
+        )
+    if large_groups or traffic.hot_groups:
+        yield (
+            "Keys with the same text before the first group_separator share their replicas, so"
+            " adding nodes does not spread them. Use names that form more groups (user1:cart"
+            " instead of user:1:cart), or copy the keys to a type without group_separator."
+        )
+
+
+def _describe_group(name: GroupName) -> str:
+    return f"Group {_quote(name.group)} in {_quote(f'{name.bucket_type}/{name.bucket}')}"
 
 
 def _current_and_highest(ranking: Sequence[_Row]) -> Iterator[_Row]:

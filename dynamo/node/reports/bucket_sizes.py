@@ -4,8 +4,15 @@ import asyncio
 from functools import cache
 from typing import Final
 
+from msgspec.structs import replace
+
 from dynamo.core.ids import Bucket
-from dynamo.core.reports.bucket_sizes import BucketSizes, NodeBucketSize, add_up_bucket_sizes
+from dynamo.core.reports.bucket_sizes import (
+    BucketSizes,
+    NodeBucketSize,
+    add_up_bucket_sizes,
+    find_large_groups,
+)
 from dynamo.core.reports.fields import encode_report
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.context import NodeContext
@@ -19,7 +26,7 @@ from dynamo.rpc.messages.reports import ReportReply
 FRESH_S: Final = 5.0
 """How long a node reuses its sample, however many nodes ask for it."""
 
-_TIMEOUT_S: Final = 4 * PASS_S_MAX
+_TIMEOUT_S: Final = 5 * PASS_S_MAX
 _REPORT: Final = "bucket-sizes"
 
 
@@ -66,7 +73,8 @@ class BucketSizeReports:
             properties = view.properties.properties_of(bucket)
             return mean_reporting_primaries(properties.n_val) if properties else 0
 
-        return add_up_bucket_sizes(reports, reported_replicas)
+        large = find_large_groups({node: reports.get(node) for node in view.ring.nodes})
+        return replace(add_up_bucket_sizes(reports, reported_replicas), large_groups=large)
 
     def _on_request(self, call: IncomingCall) -> None:
         if self._waiting >= INQUIRIES_MAX:

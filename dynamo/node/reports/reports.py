@@ -15,6 +15,7 @@ from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, type_prefix
 from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.core.reports.dots import ActorOwners
+from dynamo.core.reports.fields import group_as_text
 from dynamo.core.reports.gossip import GossipReport, PeerStatusReport
 from dynamo.core.reports.hidden_writes import HiddenWrites, NodeHiddenWrites, add_up_hidden_writes
 from dynamo.core.reports.history import History, NodeIntervalStats, history_of
@@ -260,9 +261,9 @@ class ClusterReports(Part):
     async def traffic(self) -> Traffic:
         """The busiest keys, buckets and clients, and slow and failed requests."""
         now_ms = self._wall_ms()
-        return traffic_of(
-            await self.report_requests.collect_reports("traffic", NodeTraffic), now_ms
-        )
+        reports = await self.report_requests.collect_reports("traffic", NodeTraffic)
+        traffic = traffic_of(reports, now_ms, len(self._view.ring.nodes))
+        return replace(traffic, has_groups=bool(self._view.properties.group_separators))
 
     async def hidden_writes(self) -> HiddenWrites:
         """The concurrent writes that buckets without siblings have hidden."""
@@ -289,7 +290,7 @@ class ClusterReports(Part):
 
     async def key_copies_report(self, key: bytes, properties: Properties) -> KeyCopies:
         """All copies of an encoded key. Unlike a read, this repairs nothing."""
-        return compare_copies(
+        copies = compare_copies(
             await self.report_requests.collect_reports("copies", list[CopyExcerpt], key),
             self._view.route(key, properties.n_val, sloppy=properties.read_quorum().sloppy),
             properties.conflicts,
@@ -297,6 +298,7 @@ class ClusterReports(Part):
             key_hash=hash_of(key),
             partition=self._view.ring.partition_of(key),
         )
+        return replace(copies, group=group_as_text(key))
 
     def actor_owners(self) -> ActorOwners:
         """The cluster's members and regions, for mapping a clock's actor ids to their names."""

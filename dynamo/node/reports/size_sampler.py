@@ -3,6 +3,9 @@
 The index of the hash trees is in hash order, so a partition's first entries are a random sample of
 its keys. They give each bucket's key count, and a few of each bucket's objects give its mean size.
 
+A large key group makes its partition unlike the others. So the partitions with the most keys are
+sampled separately, and are neither missed nor extrapolated to the rest.
+
 A random sample would miss a few huge values among millions of small ones. Large objects and chunked
 collections have rows of their own, so they are listed instead. If a bucket has too many of them to
 list, the sample's estimate is used, with the listed bytes as a lower bound.
@@ -15,13 +18,15 @@ import enum
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from operator import itemgetter
+from statistics import median
 from typing import Final
 
 from dynamo.core.buckets.property_settings import SLOTS_PREFIXES
 from dynamo.core.chunks.chunk import CHUNK_ID_BYTES
 from dynamo.core.chunks.heads import bytes_with_chunks
-from dynamo.core.ids import bucket_and_type_prefixes, decode_bucket
-from dynamo.core.reports.bucket_sizes import BUCKETS_MAX, NodeBucketSize
+from dynamo.core.ids import bucket_and_type_prefixes, decode_bucket, group_of
+from dynamo.core.reports.bucket_sizes import BUCKETS_MAX, GROUP_NAME_BYTES_MAX, NodeBucketSize
 from dynamo.errors import Corrupted
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -31,7 +36,7 @@ from dynamo.storage.large_objects import summary_row_key
 from dynamo.storage.records import partition_prefix, prefix_range_end
 from dynamo.storage.tables import Table
 
-# The limits of each of the three passes.
+# The limits of each pass.
 PASS_READS_MAX = 8192
 PASS_BYTES_MAX: Final = 64 * 2**20
 PASS_S_MAX: Final = 1.0
@@ -45,6 +50,7 @@ MEASURED_KEYS_MAX: Final = 16
 LARGE_OBJECTS_MAX = 16_384
 """The most large objects listed in each bucket."""
 
+_CROWDED_PARTITIONS_MAX: Final = 16
 _PAGE_ROWS: Final = 256
 _READS_PER_PAGE: Final = 16  # a page of adjacent rows costs about as much as this many objects
 _READS_PER_YIELD: Final = 32
@@ -72,6 +78,17 @@ class _Kind(enum.Enum):
 
 _Sample = defaultdict[tuple[bytes, _Kind], _Usage]
 """Estimated usage, by encoded bucket and kind of object."""
+
+
+class _GroupSizes(defaultdict[bytes, defaultdict[bytes, float]]):
+    """Estimated bytes, by encoded bucket and key group."""
+
+    def __init__(self) -> None:
+        super().__init__(lambda: defaultdict(float))
+
+    def add(self, key: bytes, size_bytes: float) -> None:
+        if (group := group_of(key)) is not None:
+            self[bucket_and_type_prefixes(key)[0]][group] += size_bytes
 
 
 @dataclass(slots=True)
@@ -136,9 +153,12 @@ class BucketSizeSampler:
         Raises:
             StorageError: the disk cannot be read.
         """
-        sampled = await self._sample_partitions()
-        large = await self._list_large_objects()
-        chunked = await self._list_chunked_collections()
+        groups = _GroupSizes()
+        sampled: _Sample = defaultdict(_Usage)
+        for partitions in self._split_by_key_count(await self._steps.run(self._stored_partitions)):
+            await self._sample_partitions(partitions, sampled, groups)
+        large = await self._list_large_objects(groups)
+        chunked = await self._list_chunked_collections(groups)
         sizes = []
         for bucket in sorted({bucket for bucket, _ in sampled}.union(large.usages, chunked.usages)):
             if bucket.startswith(SLOTS_PREFIXES):
@@ -147,32 +167,46 @@ class BucketSizeSampler:
             usage.add(large.estimate(bucket, sampled[bucket, _Kind.LARGE]))
             usage.add(chunked.estimate(bucket, sampled[bucket, _Kind.CHUNKED]))
             name = decode_bucket(bucket)
+            group, group_bytes = max(groups[bucket].items(), key=itemgetter(1), default=(b"", 0))
             sizes.append(
                 NodeBucketSize(
                     bucket_type=name.bucket_type,
                     bucket=name.bucket,
                     keys=usage.keys,
                     size_bytes=round(usage.size_bytes),
+                    largest_group=group[:GROUP_NAME_BYTES_MAX],
+                    largest_group_bytes=round(group_bytes),
                 )
             )
         sizes.sort(key=lambda size: -size.size_bytes)
         return sizes[:BUCKETS_MAX]
 
-    async def _sample_partitions(self) -> _Sample:
+    def _split_by_key_count(self, partitions: list[int]) -> tuple[list[int], list[int]]:
+        """The few partitions with far more keys than is usual, and the others."""
+        counts = Counter[int]()
+        for partition in partitions:
+            if (trees := self._stores.trees.trees_of(partition)) is not None:
+                counts[partition] = trees.key_count
+        limit = 2 * median(counts.values() or [0])
+        crowded = [
+            one for one, count in counts.most_common(_CROWDED_PARTITIONS_MAX) if count > limit
+        ]
+        return crowded, [one for one in partitions if one not in crowded]
+
+    async def _sample_partitions(
+        self, partitions: list[int], totals: _Sample, groups: _GroupSizes
+    ) -> None:
         """Sample as many partitions as the budget allows, and extrapolate to the others."""
-        partitions = await self._steps.run(self._stored_partitions)
         budget = _Budget(self._clock_s)
         samples = []
         for partition in partitions:
-            samples.append(await self._sample_partition(partition, budget))
+            samples.append(await self._sample_partition(partition, budget, groups))
             if budget.is_spent:
                 samples = samples[:-1] or samples  # the last one may consist of very few keys
                 break
-        totals: _Sample = defaultdict(_Usage)
         for sample in samples:
-            for group, usage in sample.items():
-                totals[group].add(usage, len(partitions) / len(samples))
-        return totals
+            for name, usage in sample.items():
+                totals[name].add(usage, len(partitions) / len(samples))
 
     def _stored_partitions(self) -> list[int]:
         prefixes = map(partition_prefix, range(self._view.ring.partitions))
@@ -180,12 +214,14 @@ class BucketSizeSampler:
         held = self._stores.engine.may_hold(Table.OBJECTS, ranges)
         return [partition for partition, may_hold in enumerate(held) if may_hold]
 
-    async def _sample_partition(self, partition: int, budget: _Budget) -> _Sample:
+    async def _sample_partition(
+        self, partition: int, budget: _Budget, groups: _GroupSizes
+    ) -> _Sample:
         index = self._stores.trees.index
         entries, _ = await self._steps.run(index.page, partition, b"", SAMPLED_KEYS_MAX + 1)
         await budget.count_page()
         counts: Counter[bytes] = Counter()
-        measured: list[tuple[bytes, _Kind, _Usage]] = []
+        measured: list[tuple[bytes, bytes, _Kind, _Usage]] = []
         sampled_share = 1.0
         for number, entry in enumerate(entries):
             if entry.key is None or entry.digest is None:
@@ -197,15 +233,17 @@ class BucketSizeSampler:
             counts[bucket] += 1
             if counts[bucket] <= MEASURED_KEYS_MAX:
                 kind, usage = await self._steps.run(self._measure, entry.key)
-                measured.append((bucket, kind, usage))
+                measured.append((entry.key, bucket, kind, usage))
                 await budget.count_read(kind, usage)
         totals: _Sample = defaultdict(_Usage)
-        for bucket, kind, usage in measured:
+        for key, bucket, kind, usage in measured:
             weight = max(counts[bucket] / MEASURED_KEYS_MAX, 1)
             totals[bucket, kind].add(usage, weight / sampled_share)
+            if kind is _Kind.SMALL:  # the others are listed
+                groups.add(key, usage.size_bytes * weight / sampled_share)
         return totals
 
-    async def _list_large_objects(self) -> _Listing:
+    async def _list_large_objects(self, groups: _GroupSizes) -> _Listing:
         large = self._stores.objects.large
         is_live = True
         budget = _Budget(self._clock_s)
@@ -223,6 +261,7 @@ class BucketSizeSampler:
                     start = prefix_range_end(summary_row_key(bucket))
                     break
                 listing.usages[bucket].size_bytes += size_bytes
+                groups.add(key, size_bytes)
                 # Checking every key could use up the budget before the last bucket is listed.
                 if counts[bucket] <= MEASURED_KEYS_MAX or counts[bucket] % _LIVENESS_STRIDE == 0:
                     is_live = await self._steps.run(self._is_live, key)
@@ -231,7 +270,7 @@ class BucketSizeSampler:
         listing.reached_end = start is None
         return listing
 
-    async def _list_chunked_collections(self) -> _Listing:
+    async def _list_chunked_collections(self, groups: _GroupSizes) -> _Listing:
         budget = _Budget(self._clock_s)
         listing = _Listing()
         counts: Counter[bytes] = Counter()
@@ -246,6 +285,7 @@ class BucketSizeSampler:
             bucket, _ = bucket_and_type_prefixes(key)
             if kind is _Kind.CHUNKED:  # otherwise the chunks are garbage, or still being copied
                 listing.usages[bucket].add(usage)
+                groups.add(key, usage.size_bytes)
             bucket_range = partition_prefix(self._stores.objects.partition_of(key)) + bucket
             counts[bucket_range] += 1
             if counts[bucket_range] == MEASURED_KEYS_MAX:

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Final, NamedTuple, TypeVar
 from zlib import crc32
 
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.receipts import Receipt, encode_receipt
 from dynamo.core.reports.fields import Name, key_as_text
@@ -90,7 +91,10 @@ class TrafficLog:
         read_watch_count: returns the number of open watches.
     """
 
-    def __init__(self, clock_s: Callable[[], float]) -> None:
+    def __init__(
+        self, clock_s: Callable[[], float], registry: PropertyRegistry | None = None
+    ) -> None:
+        self._registry = registry
         self.read_queue_lengths: Callable[[], dict[WorkloadKey, int]] = dict
         self.read_watch_count: Callable[[], int] = int
         self._memory_waiters = Counter[WorkloadKey]()
@@ -107,6 +111,11 @@ class TrafficLog:
         window.samples += 1
         (window.gets if kind == "get" else window.puts).add(key)
         window.buckets.add(key[:2])
+        registry = self._registry
+        properties = registry and registry.group_separators and registry.properties_of(key[:2])
+        if properties and properties.group_separator:
+            group, _, _ = key.key.partition(properties.group_separator)
+            window.groups.add((key._replace(key=group), properties.n_val))
         if client is not None:
             window.clients.add(client)
 
@@ -208,6 +217,7 @@ class TrafficLog:
         gets = Counter(old.gets.counts) + Counter(new.gets.counts)
         puts = Counter(old.puts.counts) + Counter(new.puts.counts)
         recent = leaders_of([old.gets, old.puts, new.gets, new.puts], old.samples + new.samples)
+        groups = leaders_of([old.groups, new.groups], recent.samples).counts
         return NodeTraffic(
             requests_s=per_s * recent.samples,
             hot=[
@@ -215,6 +225,7 @@ class TrafficLog:
                 for key, samples in recent.counts.items()
                 if samples >= _SAMPLES_MIN
             ],
+            groups=[(_short_name(name), n, per_s * count) for (name, n), count in groups.items()],
             watches=self.read_watch_count(),
             recent_s=recent_s,
             distinct_keys=recent.distinct,

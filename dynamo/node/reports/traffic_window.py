@@ -91,13 +91,14 @@ class WindowSummary(NamedTuple):
 
 
 class TrafficWindow:
-    """The counters of one interval. Only those of keys, buckets and clients are sampled."""
+    """The counters of one interval. Only those of keys, groups, buckets and clients are sampled."""
 
     def __init__(self, began_s: float) -> None:
         self.began_s = began_s
         self.samples = 0
         self.gets = FrequentKeyCounter[Key]()
         self.puts = FrequentKeyCounter[Key]()
+        self.groups = FrequentKeyCounter[tuple[Key, int]]()  # with their `n_val`
         self.buckets = FrequentKeyCounter[tuple[bytes, bytes]]()
         self.clients = FrequentKeyCounter[ClientName]()
         self.sizes = KeyMaxima()

@@ -3,11 +3,13 @@
 import json
 from types import SimpleNamespace
 
+from msgspec.structs import replace
 from rich.cells import cell_len
 
 from dynamo.core.ids import Bucket, Key
+from dynamo.core.reports.bucket_sizes import BucketSizes, LargeGroup
 from dynamo.core.reports.fields import encode_report
-from dynamo.core.reports.traffic import traffic_of
+from dynamo.core.reports.traffic import HotGroup, traffic_of
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.sources import TASK_SOURCE
 from tests.unit.commands.reporting import knows, run
@@ -61,3 +63,16 @@ async def test_top_adds_up_the_watches_of_all_nodes(node):
     knows(node, 3)
     node.says("GET /admin/traffic", body=encode_report(traffic))
     assert "Open watches: 1,200" in (await run("top", node.url)).stdout
+
+
+async def test_large_and_hot_groups_are_named_and_escaped(node):
+    name = ("chat", "b", "user\x1b[2J")
+    traffic = traffic_of({"n1": TrafficLog(lambda: 0.0).report()}, 0)
+    traffic = replace(traffic, has_groups=True, hot_groups=[HotGroup(*name, 900)])
+    sizes = BucketSizes(buckets=[], large_groups=[LargeGroup(*name, "n2", 5 * 10**9, 0.8)])
+    knows(node, 1)
+    node.says("GET /admin/traffic", body=encode_report(traffic))
+    node.says("GET /admin/bucket-sizes", body=encode_report(sizes))
+    text = " ".join((await run("top", node.url)).stdout.split())
+    assert text.count(r"Group 'user\x1b[2J' in 'chat/b'") == 2
+    assert "80% of the data on n2" in text

@@ -81,11 +81,13 @@ function newerValues(key) {
   );
 }
 
-function replicas({ partition, copies }, { name, health }) {
+function replicas({ partition, group, copies }, { name, health }) {
   const link = h("a", { href: `#ring/${shortPath(name)}` }, `Ring partition ${partition}`);
   return h(
     "section",
     heading("Replicas", link),
+    typeof group === "string" &&
+      h("p.note", "All keys in group ", h("bdi", JSON.stringify(group)), " have these replicas."),
     h(
       "table.stacking",
       columns(["Node", "Role", "Contents", "Version", "Newest write"]),

@@ -74,8 +74,8 @@ function ringOf(table, health, moves, key) {
   return { ...table, nodes, up, moves, focus, verdict: health.verdict };
 }
 
-function ofKey({ partition, hash, copies }) {
-  return { partition, hash, stops: numbered(copies.filter((copy) => copy.asked)) };
+function ofKey({ partition, hash, group, copies }) {
+  return { partition, hash, group, stops: numbered(copies.filter((copy) => copy.asked)) };
 }
 
 function ofPartition({ replicas, stand_ins }, partition, moves) {
@@ -110,7 +110,7 @@ function lookup(ring, name) {
       "Enter a key to see which nodes store it.",
     );
   }
-  const { partition, hash, stops } = ring.focus;
+  const { partition, hash, group, stops } = ring.focus;
   const bits = Math.log2(ring.replicas.length);
   const digits = Math.ceil(bits / 4);
   const place = `${partition} of ${ring.replicas.length}.`;
@@ -120,6 +120,7 @@ function lookup(ring, name) {
       h(
         "li",
         h("bdi", label(name)),
+        typeof group === "string" && [" is in group ", h("bdi", JSON.stringify(group)), ", which"],
         " hashes to ",
         h("code", h("b", hash.slice(0, digits)), hash.slice(digits)),
       ),
