@@ -58,7 +58,7 @@ def top(urls: list[str], as_json: bool) -> None:
     report, notes = asyncio.run(_fetch(urls))
     traffic = parse_report(report, Traffic)
     if as_json:
-        print_json({**report, "group_notes": notes} if notes else report)
+        print_json({**report, "group_notes": [*notes]} if notes else report)
     else:
         click.echo("\n".join(format_traffic(traffic)))
         for note in notes:

@@ -18,6 +18,7 @@ from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.restoring import prepared, restore_dump, states_in, take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.upgrades import at_previous_level
+from tests.simulation.swarm.conditions.http_ports import HttpPorts
 
 pytestmark = pytest.mark.simulation
 
@@ -146,3 +147,32 @@ def test_application_property_in_a_level_14_dump_does_not_group_the_type():
         assert (restored.group_separator, restored.conflicts) == (b"", Conflicts.SIBLINGS)
 
     in_world(2, SOURCE, scenario)
+
+
+def test_dump_has_all_writes_of_a_transaction_or_none(monkeypatch):
+    monkeypatch.setattr(scans, "PAGE_KEYS", 1)
+
+    async def scenario(world):
+        ports = HttpPorts(world)
+        numbers = iter(range(6))
+
+        async def create_pairs():
+            """A pair may lie on both sides of the dump's cursor."""
+            if (number := next(numbers, None)) is None:
+                return
+            for pair in (("ann:a", "ann:z"), ("bob:a", "eve:z")):
+                names = [f"{name}{number}" for name in pair]
+                keys = [{"type": "chat", "bucket": "b", "key": k, "value": "v"} for k in names]
+                body = json.dumps({"keys": keys}).encode()
+                assert (await ports.ask("n2", "POST", "/transactions", None, body)).status == 200
+
+        await world.start_all()
+        await create_type(world, GROUPED | {"consistent": True})
+        await create_pairs()
+        dumped = {key.key for key in states_in(await take_dump(world, between=create_pairs))}
+        for first, second in ((b"ann:a", b"ann:z"), (b"bob:a", b"eve:z")):
+            suffixes = [{n[5:] for n in dumped if n.startswith(one)} for one in (first, second)]
+            assert suffixes[0] == suffixes[1]
+            assert len(suffixes[0]) > 1
+
+    in_world(1, SOURCE, scenario)

@@ -125,7 +125,7 @@ class ChangeSubscriber:
         bucket, _ = bucket_and_type_prefixes(interest.group)
         properties = view.properties.properties_of(decode_bucket(bucket))
         key = view.generations.add_tag(interest.group)
-        return properties and view.route(key, properties.n_val, sloppy=True)
+        return view.route(key, properties.n_val, sloppy=True) if properties else None
 
     def _needed_nodes(self, interest: Interest) -> Set[NodeId]:
         route = self.group_route(interest)
