@@ -208,6 +208,7 @@ def group_of(encoded_key: bytes) -> bytes | None:
     return encoded_key[name_at:].partition(separator)[0]
 
 
+@lru_cache(maxsize=1024)  # one request needs its key's partition about a dozen times
 def hashed_part(encoded_key: bytes) -> bytes:
     """The bytes that place a key: its group alone if it has one, or else its untagged encoding."""
     group = group_of(encoded_key)
@@ -226,8 +227,10 @@ def check_key(name: bytes) -> bytes:
     return name
 
 
-def encode_key(key: Key) -> bytes:
+def encode_key(key: Key, separator: bytes = b"") -> bytes:
     """A key as bytes: length of type (1 byte), type, length of bucket (2), bucket, key.
+
+    With a group `separator`, it has the tag of generation 0.
 
     Raises:
         BadRequest: a name is empty or too long.
@@ -235,12 +238,12 @@ def encode_key(key: Key) -> bytes:
     bucket_type, bucket, name = key
     if not 0 < len(name) <= KEY_BYTES_MAX or name[0] == TAG_BYTE:
         check_key(name)  # called only for suspect names, to keep the hot path fast
-    return _prefix(bucket_type, bucket) + name
+    return _prefix(bucket_type, bucket, separator) + name
 
 
 @lru_cache(maxsize=1024)
-def _prefix(bucket_type: bytes, bucket: bytes) -> bytes:
-    return encode_bucket(Bucket(bucket_type, bucket))
+def _prefix(bucket_type: bytes, bucket: bytes, separator: bytes) -> bytes:
+    return encode_bucket(Bucket(bucket_type, bucket)) + key_tag(0, separator)
 
 
 def decode_key(data: bytes) -> Key:

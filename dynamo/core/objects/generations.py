@@ -118,9 +118,9 @@ class GenerationRegistry:
         self._stored: dict[bytes, Generation] = {}
         self._regions = regions
         self._group_separators = group_separators
-        # The key prefix (bucket and tag) that `is_in_current_generation` last accepted.
-        # It is cached, since consecutive keys mostly share it.
-        self._last_current_prefix: tuple[bytes, ...] = ()
+        # The key prefixes (bucket and tag) that `is_in_current_generation` has last accepted.
+        # They are cached, since consecutive keys mostly share them.
+        self._last_current_prefixes: tuple[bytes, ...] = ()
 
     # -- facts -----------------------------------------------------------------------------------
 
@@ -129,7 +129,7 @@ class GenerationRegistry:
         heard = decode_generation(fact)
         self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
         self.changes += 1
-        self._last_current_prefix = ()
+        self._last_current_prefixes = ()
         self._update_unsaved(heard.bucket)
         self.unswept.add(heard.bucket)
         return current.to_fact()
@@ -208,9 +208,9 @@ class GenerationRegistry:
 
     def encode_key(self, key: Key) -> bytes:
         """Encode a key as replicas store it: with its bucket's generation and group separator."""
-        if self.known or key[0] in self._group_separators:
+        if self.known:
             return self.add_tag(encode_key(key))
-        return encode_key(key)
+        return encode_key(key, self._group_separators.get(key[0], b""))
 
     def add_tag(self, plain: bytes) -> bytes:
         """Add the bucket's current tag to an untagged key, or to a prefix that names a bucket."""
@@ -225,15 +225,13 @@ class GenerationRegistry:
 
     def is_in_current_generation(self, key: bytes) -> bool:
         """Whether a key, or a prefix that includes the bucket name, has the current generation."""
-        if key.startswith(self._last_current_prefix):
+        if key.startswith(self._last_current_prefixes):
             return True
         bucket, number = generation_of(key)
         known = self.known.get(bucket)
         is_current = number == (known.number if known else 0)
-        if is_current and (separator := group_separator_in(key)):
-            self._last_current_prefix = (bucket + key_tag(number, separator),)
-        elif known and known.number:
-            self._last_current_prefix = (bucket + key_tag(known.number),)
+        if is_current and (tag := key_tag(number, group_separator_in(key))):
+            self._last_current_prefixes = (bucket + tag, *self._last_current_prefixes[:3])
         return is_current
 
     def first_unflushed_generation(self, bucket: bytes) -> int:

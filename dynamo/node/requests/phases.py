@@ -61,6 +61,7 @@ class WriteAttempt(Struct, eq=False):
         has_no_local_copy: this node keeps no copy of `written`, so no later write can resend it.
         has_bypassed_primary: its preferred coordinator was skipped as unresponsive.
         waives_preferred_acks: no primary reaches as many nodes as the built-in `dw` waits for.
+        skips_read: it would read first, but expects the local copy to be enough.
     """
 
     route: Route | None = None
@@ -71,3 +72,4 @@ class WriteAttempt(Struct, eq=False):
     has_no_local_copy: bool = False
     has_bypassed_primary: bool = False
     waives_preferred_acks: bool = False
+    skips_read: bool = False

@@ -13,10 +13,11 @@ from chaos.simulation.front_ends import HTTP_PORT, serve_clients
 from chaos.simulation.world import until
 from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.core.datatypes.locks import has_any_lock
-from dynamo.core.ids import Key
+from dynamo.core.ids import Key, encode_key
 from dynamo.node.extensions.transactions.attempt import TransactionAttempt
+from dynamo.node.extensions.transactions.requests import StepRunner
 from dynamo.settings.schema import ClusterConfig
-from tests.simulation.support.copies import holders
+from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.redis_scenarios import THREE, cut_off
 from tests.simulation.support.restoring import restore_dump, states_in, take_dump
 from tests.simulation.support.scenario import in_world
@@ -507,3 +508,56 @@ def test_losers_of_a_race_end_together_and_a_waiting_copy_gets_the_success(monke
         async with asyncio.timeout(0.08):
             assert {response.status for response in await rivals} == {412}
         assert statuses_of(await task) == statuses_of(await copy) == [204, 204]
+
+
+def test_apply_reads_the_lock_if_its_new_coordinator_has_missed_it(monkeypatch):
+    @story()
+    async def _(world):
+        key = Key(b"one", b"b", b"a")
+        first, second, driver = primaries(world.node("n1"), key)
+        apply = TransactionAttempt._apply
+
+        async def apply_after_takeover(attempt, *arguments):
+            monkeypatch.setattr(TransactionAttempt, "_apply", apply)
+            world.network.heal_all()
+            cut_off(world, [first])
+            await until(lambda: first not in world.node(driver).view.reachable, within_s=10)
+            await until(lambda: first not in world.node(second).view.reachable, within_s=10)
+            assert second not in holders(world, key)
+            await Endpoint(driver).ask("PUT", f"{BUCKET}/keys/{neighbour}", {})  # a new term
+            return await apply(attempt, *arguments)
+
+        ring = world.node("n1").view.ring
+        partitions = {
+            name: ring.partition_of(encode_key(Key(b"one", b"b", name.encode())))
+            for name in map(str, range(200))
+        }
+        neighbour = next(
+            name for name, at in partitions.items() if at == ring.partition_of(encode_key(key))
+        )
+        for node in world.running_nodes():
+            node.ctx.repairs.hinted_handoff = node.ctx.repairs.anti_entropy = False
+        cut_off(world, [second])
+        await asyncio.sleep(5)
+        monkeypatch.setattr(TransactionAttempt, "_apply", apply_after_takeover)
+        assert (
+            statuses_of(await Endpoint(driver).transact(put("a", "1"), put("b", "1"))) == [204] * 2
+        )
+        assert second in holders(world, key)
+        assert "a" in await Endpoint(driver).listed()
+
+
+def test_one_key_of_each_bucket_is_validated_to_detect_a_flush(monkeypatch):
+    validated = []
+    read_majority = StepRunner.read_majority
+    monkeypatch.setattr(
+        StepRunner,
+        "read_majority",
+        lambda steps, key, until_s: validated.append(key) or read_majority(steps, key, until_s),
+    )
+
+    @story()
+    async def _(world):
+        response = await N1.transact(put("a", "1"), put("b", "1"), put("c", "1", bucket="other"))
+        assert statuses_of(response) == [204] * 3
+        assert sorted(key.bucket for key in validated) == [b"b", b"other"]

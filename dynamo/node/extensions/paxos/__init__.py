@@ -25,7 +25,7 @@ The rules
    acknowledge.
 3. An ordered update also builds on the earlier updates of its own term, which are in its
    coordinator's copy. A coordinator that has lost one of these updates, even a failed update, ends
-   its term.
+   its term. Releasing a lock that the same term has put on an object therefore needs no read.
 4. A plain SET reads a majority through any primary, and gets a stamp above all stamps that it
    finds. Replicas refuse the SET if its stamp is not above their floor.
 5. A replica that drops a stamp raises its floor to it (`storage/promises.py`), and every new stamp

@@ -381,7 +381,7 @@ class TransactionAttempt:
                 stale.append(key)
 
         began_s = self._ctx.clock_s()
-        skipped = self._writes if self._commit_validates_locks() else self._read_last
+        skipped = self._locks_that_the_commit_validates() or self._read_last
         await self._run(
             [key for key in self._operations if key not in skipped],
             lambda key: self._steps.read_majority(key, self._request_deadline_s()),
@@ -394,14 +394,19 @@ class TransactionAttempt:
             return self._with_unlocked_keys(stale)
         return stale
 
-    def _commit_validates_locks(self) -> bool:
-        """Whether a successful commit will prove that the locks were in place.
+    def _locks_that_the_commit_validates(self) -> Collection[Key]:
+        """The keys whose locks were in place if the commit succeeds.
 
         No write of an object bypasses its coordinator, so only an abort or a flush removes its
-        lock. A flush may follow the transaction, unless that has locked another bucket afterwards.
+        lock. A flush removes all locks of its bucket, so one key of each bucket is enough to detect
+        it. With a single bucket none is needed, since the flush may follow the transaction.
         """
-        (bucket_type, _), *others = {key[:2] for key in self._operations}
-        return bucket_type != REDIS_TYPE and not others and any(self._chosen.values())
+        last_of_bucket = {key[:2]: key for key in self._operations}
+        if not any(self._chosen.values()) or REDIS_TYPE in dict(last_of_bucket.keys()):
+            return ()
+        if len(last_of_bucket) == 1:
+            return self._writes
+        return self._writes.keys() - last_of_bucket.values()
 
     def _is_unchanged(self, key: Key, state: Siblings) -> bool:
         if key in self._writes:

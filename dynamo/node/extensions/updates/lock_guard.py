@@ -15,6 +15,7 @@ from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Key
 from dynamo.core.versioning.siblings import Siblings
+from dynamo.core.versioning.stamps import term_of
 from dynamo.errors import BallotTooLow
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.modes import UpdateMode
@@ -69,6 +70,8 @@ class LockGuard:
             return locks.swap_slot(state, step, context, apply)
         held = locks.visible_lock(state)
         if type(step) is ReleaseLock:
+            if request.attempt.skips_read and not _is_own_lock(held, step, context):
+                raise BallotTooLow
             outcome = locks.release_lock(state, held, update, context, apply)
             if locks.is_held_by(held, step.attempt_id):
                 self._wake(request.encoded, CROWD_RETRY_S)
@@ -122,3 +125,15 @@ class LockGuard:
             released.set()
             if retry_s == RETRY_S:
                 del self._waiter_counts[key]
+
+
+def _is_own_lock(held: Lock | None, step: ReleaseLock, context: UpdateContext) -> bool:
+    """Whether the coordinator's copy has the lock, and the current Paxos term has written it.
+
+    No write of an object bypasses its coordinator, so a read could then find nothing newer. If
+    another term has begun, the replicas refuse the write.
+    """
+    position = context.stamping
+    if position is None or not position.base or not locks.is_held_by(held, step.attempt_id):
+        return False
+    return term_of(position.base) == term_of(position.stamp)

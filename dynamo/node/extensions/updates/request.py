@@ -13,6 +13,7 @@ from dynamo.core.datatypes.operations import (
     REMOVALS,
     MergeDumped,
     ObjectOperation,
+    ReleaseLock,
     ReplaceObject,
     Result,
     Update,
@@ -121,6 +122,12 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     def is_unfenced_conditional_write(self) -> bool:
         """Whether it is a conditional write that no Paxos term protects from other coordinators."""
         return self.is_ordinary_conditional_write and not self.mode.needs_term
+
+    @property
+    def releases_lock(self) -> bool:
+        """Whether it applies or aborts a transaction's write."""
+        operations = self.change.operations
+        return bool(operations) and type(operations[0]) is ReleaseLock
 
     @property
     def could_lose_data(self) -> bool:
