@@ -38,3 +38,14 @@ def pages_only_forwards() -> Iterator[None]:
     """A replica's page ends at its first omitted row, which a reverse query then skips."""
     with replaced(query_answers, "boundary_between", lambda _: lambda row, next_row: next_row):
         yield
+
+
+def groups_ignore_hints():
+    """A query within a group sees only what its primaries store."""
+
+    def wrong(right):
+        return lambda hints, target, partition, query, limit: right(
+            hints, target, partition, query._replace(bucket=query.bucket + b"\0"), limit
+        )
+
+    return replaced(query_answers, "find_hinted_rows", wrong)

@@ -514,6 +514,7 @@ def test_apply_reads_the_lock_if_its_new_coordinator_has_missed_it(monkeypatch):
     @story()
     async def _(world):
         key = Key(b"one", b"b", b"a")
+        encoded = encode_key(key)
         first, second, driver = primaries(world.node("n1"), key)
         apply = TransactionAttempt._apply
 
@@ -524,17 +525,9 @@ def test_apply_reads_the_lock_if_its_new_coordinator_has_missed_it(monkeypatch):
             await until(lambda: first not in world.node(driver).view.reachable, within_s=10)
             await until(lambda: first not in world.node(second).view.reachable, within_s=10)
             assert second not in holders(world, key)
-            await Endpoint(driver).ask("PUT", f"{BUCKET}/keys/{neighbour}", {})  # a new term
+            await world.call(second, lambda node: node.terms.ensure_term_and_promise(encoded))
             return await apply(attempt, *arguments)
 
-        ring = world.node("n1").view.ring
-        partitions = {
-            name: ring.partition_of(encode_key(Key(b"one", b"b", name.encode())))
-            for name in map(str, range(200))
-        }
-        neighbour = next(
-            name for name, at in partitions.items() if at == ring.partition_of(encode_key(key))
-        )
         for node in world.running_nodes():
             node.ctx.repairs.hinted_handoff = node.ctx.repairs.anti_entropy = False
         cut_off(world, [second])

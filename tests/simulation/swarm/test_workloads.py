@@ -2,15 +2,24 @@
 
 import pytest
 
-from tests.planted import request_bugs
+from tests.planted import query_bugs, request_bugs
 from tests.simulation.swarm.engine.plan import plan_of
 from tests.simulation.swarm.engine.trial import assert_detected
 from tests.simulation.swarm.parts.faults import Partition
+from tests.simulation.swarm.workloads.chat_rooms import ChatRooms
 from tests.simulation.swarm.workloads.session_tokens import SessionTokens
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 FOUND_BY = {
+    query_bugs.groups_ignore_hints: (
+        "missing",
+        plan_of(
+            ChatRooms.using(pause_s=0.3),
+            Partition.using(duration_s=20.0, scopes=("half",)),
+            nodes=6,
+        ),
+    ),
     request_bugs.tokens_are_ignored: (
         "stale",
         plan_of(SessionTokens, Partition.using(duration_s=8.0)),

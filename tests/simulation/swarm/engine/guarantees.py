@@ -119,7 +119,7 @@ class GuaranteeTable:
         request.outsiders |= set(world.names) - set(placement.replica_nodes)
         for key in request.keys:
             n = node.view.properties.properties_of(key[:2]).n_val
-            preference = node.view.preference_list(encode_key(key), n)
+            preference = node.view.preference_list(node.view.generations.encode_key(key), n)
             request.replica_sets.update(map(frozenset, preference.replica_sets))
             if len(preference.primaries) == n:  # a higher `n_val` applies before its move begins
                 request.replica_sets.add(frozenset(preference.primaries))

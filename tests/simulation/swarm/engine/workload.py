@@ -23,6 +23,8 @@ BUCKET_TYPES = {
     "siblings": {"allow_mult": True},
     "strict": {"allow_mult": True, "sloppy_quorum": False},
     "consistent": {"consistent": True},
+    "grouped": {"group_separator": ":"},
+    "grouped-consistent": {"group_separator": ":", "consistent": True},
     "counters": {"datatype": "counter"},
     "sets": {"datatype": "set"},
 }
@@ -166,7 +168,7 @@ class Workload(Part):
 
     def _request(self, what, node, names, needs, is_transaction, timeout_s):
         if needs is None:
-            is_strict = self.bucket_type in ("strict", "consistent", "redis")
+            is_strict = self.bucket_type in ("strict", "consistent", "grouped-consistent", "redis")
             is_sloppy = (self.properties or {}).get("sloppy_quorum", not is_strict)
             needs = Needs.ANY_NODES if is_sloppy else Needs.MAJORITY
         return Request(

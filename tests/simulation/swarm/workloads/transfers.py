@@ -3,12 +3,14 @@
 total  Every atomic read of all accounts, and every restored dump, has a total of 0.
 """
 
-from tests.simulation.swarm.engine.workload import Workload
+from types import MappingProxyType
 
-ACCOUNTS = [f"account{number}" for number in range(6)]
+from tests.simulation.swarm.engine.workload import Workload
 
 
 class _Transfers(Workload):
+    accounts = tuple(f"account{number}" for number in range(6))
+
     async def set_up(self):
         self.clients = self.rng.choice((1, 3))
 
@@ -16,7 +18,7 @@ class _Transfers(Workload):
         if self.rng.random() < 0.15:
             await self.audit("total")
         else:
-            payer, *payees = self.rng.sample(ACCOUNTS, self.rng.choice((2, 3)))
+            payer, *payees = self.rng.sample(self.accounts, self.rng.choice((2, 3)))
             changes = {payee: self.rng.randint(1, 1000) for payee in payees}
             await self.transfer(changes | {payer: -sum(changes.values())})
 
@@ -42,7 +44,7 @@ class RedisTransfers(_Transfers):
 
     async def audit(self, rule, node=None, *, is_idle=False):
         balances = []
-        for keys in [[account] for account in ACCOUNTS] if is_idle else [ACCOUNTS]:
+        for keys in [[account] for account in self.accounts] if is_idle else [self.accounts]:
             if (replies := await self.redis(("MGET", *keys), keys=keys, node=node)).failure:
                 return replies
             balances += replies[0]
@@ -81,7 +83,7 @@ class HttpTransfers(_Transfers):
             self._outdated = entries if all(old for old, _ in found) else self._outdated
 
     async def audit(self, rule, node=None, *, is_idle=False):
-        response, found = await self._read(ACCOUNTS, node)
+        response, found = await self._read(self.accounts, node)
         if found and not is_idle:
             response = await self._commit([entry | {"action": "check"} for _, entry in found], node)
         if found and (is_idle or response.status == 200):
@@ -92,3 +94,12 @@ class HttpTransfers(_Transfers):
         """A client that has read from the old cluster sends its transfer to the new one."""
         if self._outdated and (response := await self._commit(self._outdated, node)).status != 412:
             self.report("outdated context", "*", f"{response.status} {response.body}")
+
+
+class GroupTransfers(HttpTransfers):
+    """All accounts have the same replicas, so a transfer succeeds wherever one read does."""
+
+    name = "group-transfers"
+    bucket_type = "grouped-consistent"
+    accounts = tuple(f"ann:{number}" for number in range(6))
+    conflicts = MappingProxyType({"upgrade": "the previous feature level has no groups"})
