@@ -13,6 +13,7 @@ from dynamo.core.ids import Key
 from dynamo.errors import OutcomeUnknown
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.node.extensions.transactions import resolver
+from dynamo.node.extensions.transactions.attempt import TransactionAttempt
 from dynamo.node.extensions.transactions.slots import SlotPool
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import holders, stored_key
@@ -45,6 +46,24 @@ def test_value_that_was_read_before_a_flush_is_read_again(monkeypatch):
             await redis(world, second, "FLUSHDB", "SET b 5")
 
         assert await read_a_and_increment_b(monkeypatch, world, first, flush) == [None, 6]
+
+
+def test_flush_of_another_database_does_not_restart_a_transaction(monkeypatch):
+    @story()
+    async def _(world, first, second, _third):
+        attempts = set()
+        prepare = TransactionAttempt.prepare
+
+        def recording_prepare(attempt, *arguments, **options):
+            attempts.add(attempt.id)
+            return prepare(attempt, *arguments, **options)
+
+        async def flush():
+            assert await redis(world, second, "SELECT 5", "FLUSHDB") == ["OK", "OK"]
+
+        monkeypatch.setattr(TransactionAttempt, "prepare", recording_prepare)
+        assert await read_a_and_increment_b(monkeypatch, world, first, flush) == ["1", 1]
+        assert len(attempts) == 1
 
 
 def test_value_whose_tombstone_has_been_collected_is_read_again(monkeypatch):

@@ -28,7 +28,8 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.encoding.codec import decode_clock
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key, encode_bucket
+from dynamo.core.objects.generations import Generation
 from dynamo.core.versioning.siblings import Context, Siblings
 from dynamo.errors import DynamoError, NotAtomic, OutcomeUnknown
 from dynamo.node.context import NodeContext
@@ -193,7 +194,7 @@ class TransactionAttempt:
         self._outcome_bytes = 0
         self._has_waited = False
         self._refusals: dict[Key, Refusal] = {}
-        self._flushes = self._view.generations.changes
+        self._generations = self._current_generations()
 
     def is_progressing(self) -> bool:
         """Rule 7: whether waiters should leave its locks alone, as a request has just succeeded."""
@@ -388,11 +389,19 @@ class TransactionAttempt:
             check,
         )
         self._validation_s = self._ctx.clock_s() - began_s
-        if self._view.generations.changes != self._flushes:
+        if self._current_generations() != self._generations:
             raise LockConflict("a bucket was flushed")
         if self._ctx.clock_s() - self.began_s > 3 * self._ctx.cluster.stragglers_s_max:
             return self._with_unlocked_keys(stale)
         return stale
+
+    def _current_generations(self) -> set[Generation]:
+        """The generations of the transaction's buckets that have ever been flushed."""
+        if not (known := self._view.generations.known):
+            return set()
+        buckets = {key[:2] for key in self._operations}
+        prefixes = (encode_bucket(Bucket(*bucket)) for bucket in buckets)
+        return {known[prefix] for prefix in prefixes if prefix in known}
 
     def _locks_that_the_commit_validates(self) -> Collection[Key]:
         """The keys whose locks were in place if the commit succeeds.
