@@ -220,7 +220,7 @@ class GuaranteeTable:
 
     def _round_trips(self, request):
         """Transactions on the same key run one after another, and other requests wait for them."""
-        total = request.round_trips
+        total = request.round_trips * self._count_attempts(request)
         since_s = request.began_s - TRANSACTION_ROUND_TRIPS * self._site.round_trip_s
         if any(self._abandoned_s.get(key, math.inf) < since_s for key in request.keys):
             total += TRANSACTION_ROUND_TRIPS  # the first request to find the lock resolves it
@@ -228,6 +228,11 @@ class GuaranteeTable:
             has_committed = rival.ended_s <= request.began_s and not rival.failure
             total += RELEASE_ROUND_TRIPS if has_committed else TRANSACTION_ROUND_TRIPS
         return total
+
+    def _count_attempts(self, request):
+        """A request starts again after each flush of its bucket that overtakes it."""
+        buckets = {key[:2] for key in request.keys}
+        return 1 + sum(self._site.count_flushes(bucket, request.began_s) for bucket in buckets)
 
     def _is_in_minority(self, request, faults):
         """Whether, for the whole request, no message could reach a majority of a key's replicas."""

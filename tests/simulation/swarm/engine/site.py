@@ -12,7 +12,7 @@ from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.world import until
 from dynamo.core.ids import Bucket
 from tests.simulation.support.calm import wait_for_recovery
-from tests.simulation.support.checks import Violation
+from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.service import JudgedWorld
 from tests.simulation.swarm.engine.guarantees import GuaranteeTable
 from tests.simulation.swarm.engine.ports import ask_http
@@ -161,9 +161,24 @@ class Site:
         node = self.world.node(self.entry_nodes[0])
         return node.view.properties.properties_of(bucket)
 
+    async def record_flush(self, bucket, request):
+        """Await a request that flushes a bucket, and return its response."""
+        flushes = self.flushes.setdefault(bucket, [])
+        flushes.append(period := [self.now_s(), math.inf])
+        response = await request
+        if response.outcome is Outcome.FAILED:
+            flushes.remove(period)
+        elif response.outcome is Outcome.ACKNOWLEDGED:
+            period[1] = self.now_s()
+        return response
+
+    def count_flushes(self, bucket, since_s):
+        """How many flushes of a bucket may have taken effect from `since_s` on."""
+        return sum(ended_s >= since_s for _, ended_s in self.flushes.get(bucket, ()))
+
     def may_be_flushed(self, bucket, since_s):
         """Whether a flush may have removed what was written to a bucket from `since_s` on."""
-        return any(ended_s >= since_s for _, ended_s in self.flushes.get(bucket, ()))
+        return self.count_flushes(bucket, since_s) > 0
 
     def add_cluster(self, prefix, nodes=3):
         """Another cluster of stopped nodes on the same network."""

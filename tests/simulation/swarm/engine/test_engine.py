@@ -12,6 +12,7 @@ from tests.simulation.swarm.engine.part import Part
 from tests.simulation.swarm.engine.plan import Choice, Plan, Profile, Round
 from tests.simulation.swarm.engine.trial import run_plan
 from tests.simulation.swarm.engine.workload import Workload
+from tests.simulation.swarm.parts.configurations import SlowLinks
 from tests.simulation.swarm.parts.faults import Kill, Partition
 
 pytestmark = pytest.mark.simulation
@@ -79,6 +80,32 @@ def test_guarantee_table_is_checked_during_a_fault(fault, query, rules):
     assert result.broken_rules == rules, str(result)
     assert result.seen["guaranteed during a fault"]
     assert result.met == {tuple(sorted(("reads", fault.name)))}
+
+
+class WritesDuringFlushes(Workload):
+    name = "writes-during-flushes"
+    bucket_type = "redis"
+    aftermath_s = 30
+
+    async def run(self):
+        writes = asyncio.gather(*(self._write(node) for node in self.world.names))
+        while not writes.done():
+            await self.site.record_flush(self.bucket, self.http("POST", "flush", keys=["s"]))
+        await asyncio.sleep(1)
+        await asyncio.gather(*(self._write(node) for node in self.world.names))
+
+    async def _write(self, node):
+        await self.redis(("SADD", "s", node), keys=["s"], node=node)
+
+
+@pytest.mark.slow
+def test_guarantee_table_allows_for_the_attempts_that_flushes_overtake():
+    links = SlowLinks.using(round_trip_s=0.4)
+    result = run_plan(1, Plan(nodes=4, configurations=(links,), workloads=(WritesDuringFlushes,)))
+    assert not result.violations, str(result)
+    assert (
+        result.seen["writes-during-flushes: unknown"] + result.seen["writes-during-flushes: failed"]
+    )
 
 
 class LosesACopy(Workload):

@@ -130,13 +130,8 @@ class Flush(Operation):
         bucket = workload.bucket
         if not workload.tolerates_flushes:
             bucket = Bucket(bucket.bucket_type, b"13")
-        flushes = self.site.flushes.setdefault(bucket, [])
-        flushes.append(period := [self.site.now_s(), math.inf])
-        response = await self.ask("POST", f"{path_of(bucket)}/flush")
-        if response.outcome is Outcome.FAILED:
-            flushes.remove(period)
-        elif response.outcome is Outcome.ACKNOWLEDGED:
-            period[1] = self.site.now_s()
+        request = self.ask("POST", f"{path_of(bucket)}/flush")
+        response = await self.site.record_flush(bucket, request)
         return response.outcome is Outcome.ACKNOWLEDGED
 
 

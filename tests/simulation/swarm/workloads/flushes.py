@@ -67,7 +67,8 @@ class Flushes(Application):
         node = self.rng.choice(site.entry_nodes_of(site.region(self.any_location())))
         self._flushes.flushes.append(flush := Attempt(site.now_s()))
         needs = Needs.ALL_REGIONS if self.has_regions else Needs.ALL_BUT_ONE
-        response = await self.http("POST", "flush", keys=["s"], node=node, needs=needs)
+        request = self.http("POST", "flush", keys=["s"], node=node, needs=needs)
+        response = await site.record_flush(self.bucket, request)
         flush.ended_s = site.now_s()
         if response.outcome is Outcome.ACKNOWLEDGED:
             flush.answered_s = flush.ended_s
