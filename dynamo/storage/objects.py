@@ -40,7 +40,7 @@ from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.sizes import LARGE_STATE_BYTES_MIN
 from dynamo.core.versioning.actors import DotGenerator, RetiredActor
 from dynamo.core.versioning.siblings import EMPTY, Siblings
-from dynamo.errors import NoDiskSpace, StorageError, if_unused
+from dynamo.errors import DynamoError, NoDiskSpace, StorageError, if_unused
 from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.commits import report_callback_failure
 from dynamo.storage.dead_spans import DeadSpans
@@ -272,6 +272,20 @@ class ObjectStore(ObjectReader):
             held = read(storage_key) or b""
             change = batch[key] = ObjectChange(storage_key, key, held, held)
         return change
+
+    def require_chunks_cached(self, states: Iterable[tuple[bytes, bytes]]) -> None:
+        """In a restartable read, raise `PageMiss` if merging these states would wait for chunks.
+
+        A caller that merges keys one by one needs this, as it cannot restart after its first
+        commit. Nothing is changed, and errors are left for the merge to report.
+        """
+        if not (self._engine.steps.may_restart and self.chunks.exist):
+            return
+        for key, incoming in states:
+            with suppress(DynamoError):
+                change = self._change_of(key, {})
+                change.after = incoming
+                self.chunks.add_derived_operations([change], [])
 
     def merge(self, key: bytes, incoming: bytes, on_done: OnCommit) -> None:
         """`merge_batch` for one key."""

@@ -119,6 +119,7 @@ class BatchRequestHandler(Part):
                 if request.epoch == ANY_EPOCH and len(request.keys) >= _BACKLOG_KEYS_MIN:
                     self._on_backlog()
                 return
+        self._objects.require_chunks_cached(zip(request.keys, request.states, strict=True))
         self._put_each(request, self._objects.merge, respond)
 
     def _put_each(

@@ -19,6 +19,7 @@ from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.chunks import small_chunks
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.plans import draw
@@ -238,6 +239,25 @@ def test_write_expired_during_disk_read_is_not_stored():
         assert world.machines["n2"].disk.count(Table.OBJECTS) == 1
 
     in_world(1, COLD, scenario)
+
+
+def test_batch_for_a_nearly_full_disk_fetches_the_chunks_of_all_its_keys():
+    async def scenario(world):
+        await world.start_all()
+        names = [f"set{number}" for number in range(8)]
+        await redis(world, "n1", *(("SADD", name, *map(str, range(40))) for name in names))
+        await asyncio.sleep(1)
+        await world.stop("n3")  # this empties its cache of chunks
+        disk = world.machines["n3"].disk
+        disk.bytes_max = disk.held_bytes + 2**20
+        await world.start_all()
+        assert not world.node("n3").stores.objects.has_free_space
+        await asyncio.gather(*(redis(world, "n1", f"SADD {name} new") for name in names))
+        await asyncio.sleep(1)
+        assert not world.stalls.broken_rules()
+
+    with small_chunks(24):
+        in_world(1, replace(COLD, partitions=8, read_s=(0.001, 0.001)), scenario)
 
 
 @pytest.mark.thorough
