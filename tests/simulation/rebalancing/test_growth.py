@@ -30,7 +30,7 @@ from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.reshaping import STAGES, change_membership, leftover_data
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.history import History
-from tests.simulation.swarm.cluster.workload import Client, Mix
+from tests.simulation.swarm.cluster.object_clients import Client, Mix
 
 pytestmark = [pytest.mark.simulation, pytest.mark.core]
 

@@ -29,14 +29,14 @@ from tests.planted import flush_bugs
 from tests.planted.replacing import replaced
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.copies import unswept
+from tests.simulation.support.full_disks import BAD_DISK_ERRORS
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.restoring import restore_dump, states_in, take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import remove
-from tests.simulation.swarm.cluster import trial
 from tests.simulation.swarm.cluster.nemesis import LINKS, Troubles
 from tests.simulation.swarm.cluster.plans import draw_for
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
+from tests.simulation.swarm.cluster.profile import run_plan
 from tests.simulation.swarm.keys.clients import KeyClients
 from tests.simulation.swarm.keys.plans import KeyPlan
 
@@ -648,7 +648,7 @@ def amid_faults(seed):
     plan = draw_for(seed, KeyClients)
     keys = KeyPlan(mixes=["sadd smembers"] * 3, events=["flush", "listing"], event_pause_s=1.0)
     troubles = Troubles(kinds=[*LINKS, "kill", "power", "freeze"], loser=plan.troubles.loser)
-    return trial.run_plan(seed, replace(plan, keys=keys, troubles=troubles))
+    return run_plan(seed, replace(plan, keys=keys, troubles=troubles))
 
 
 @pytest.mark.slow

@@ -18,8 +18,8 @@ from tests.simulation.support.copies import convergence_problems, wrong_trees
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.plan_overrides import with_quorums, with_troubles
 from tests.simulation.swarm.cluster.plans import draw_steady
+from tests.simulation.swarm.cluster.profile import run_plan
 from tests.simulation.swarm.cluster.stored_trees import TreesJudge, small_journal
-from tests.simulation.swarm.cluster.trial import run_plan
 
 pytestmark = [pytest.mark.simulation]
 

@@ -23,7 +23,7 @@ from tests.simulation.support.chunks import small_chunks
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.plans import draw
-from tests.simulation.swarm.cluster.trial import run_plan
+from tests.simulation.swarm.cluster.profile import run_plan
 from tests.unit.storage.samples import objects_read_on_loop
 
 pytestmark = pytest.mark.simulation

@@ -20,7 +20,7 @@ from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.swarm.cluster.plan_overrides import with_quorums, with_troubles
 from tests.simulation.swarm.cluster.plans import draw_steady
-from tests.simulation.swarm.cluster.trial import run_plan_in_world
+from tests.simulation.swarm.cluster.profile import run_plan
 
 pytestmark = pytest.mark.simulation
 
@@ -119,14 +119,8 @@ def test_invariants_hold_for_compressed_values_during_partitions(seed, monkeypat
     plan = replace(plan, troubles=troubles, trouble_s=12.0)
     decompressed = Mock(wraps=codec.values.decompress_body)
     monkeypatch.setattr(codec.values, "decompress_body", decompressed)
-
-    async def scenario(world):
-        await world.start_all()
-        result = await run_plan_in_world(world, seed, plan)
-        assert not result.violations
-        assert decompressed.called
-
-    in_world(seed, plan.options, scenario)
+    assert not run_plan(seed, plan).violations
+    assert decompressed.called
 
 
 def test_siblings_size_limit_uses_uncompressed_size():

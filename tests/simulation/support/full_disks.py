@@ -8,6 +8,16 @@ from tests.simulation.support.reshaping import STAGES
 
 FULL_IN_MOVE = "full in move"
 
+BAD_DISK_ERRORS = frozenset(
+    {
+        "failed to store a write",
+        "a fact could not be written down",
+        "failed to delete a delivered hint",
+        "failed to read the local copy",
+    }
+)
+"""The errors that nodes may log if their disks are faulty, full or overloaded."""
+
 _MOVE_AWAITED_S = 5.0
 
 

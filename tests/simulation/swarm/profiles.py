@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from tests.simulation.swarm.causal import profile as causal
+from tests.simulation.swarm.cluster import profile as cluster
 from tests.simulation.swarm.engine.part import OneOf
 from tests.simulation.swarm.engine.plan import Choice, Profile
 from tests.simulation.swarm.engine.workload import Workload
@@ -59,6 +60,7 @@ PROFILES = {
     "mixed": MIXED,
     "brief": replace(MIXED, workloads=Choice(WORKLOADS), faults=Choice(FAULTS), rounds=(1,)),
     "causal": causal.PROFILE,
+    **cluster.PROFILES,
     "dumps": Profile(
         configurations=Choice(_named("mixed-n_val", "uneven-links", "cold-caches"), (0, 0, 1)),
         workloads=Choice(

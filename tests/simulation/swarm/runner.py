@@ -24,21 +24,12 @@ from tests.simulation.swarm.actors import trial as of_actors
 from tests.simulation.swarm.actors.dots import DotChecker
 from tests.simulation.swarm.bottlenecks import trial as of_bottlenecks
 from tests.simulation.swarm.bottlenecks.plans import draw as draw_bottlenecks
-from tests.simulation.swarm.cluster import trial as of_cluster
-from tests.simulation.swarm.cluster.plans import (
-    NAMED_SEEDS,
-    SLOW_READ_S,
-    Plan,
-    draw,
-    draw_for,
-    with_slow_disks,
-)
+from tests.simulation.swarm.cluster.plans import NAMED_SEEDS, SLOW_READ_S
 from tests.simulation.swarm.cluster.stored_trees import trees_of_seed
 from tests.simulation.swarm.conditions import slow_races
 from tests.simulation.swarm.conditions import trial as of_conditions
 from tests.simulation.swarm.engine import coverage, trial
 from tests.simulation.swarm.engine.result import Result
-from tests.simulation.swarm.features.table import FEATURES
 from tests.simulation.swarm.guards import trial as of_guards
 from tests.simulation.swarm.guards.plans import draw as draw_guards
 from tests.simulation.swarm.healing import trial as of_healing
@@ -114,7 +105,7 @@ def run(
 
     Args:
         seed: determines everything.
-        only: the name of a profile, a model or a feature.
+        only: the name of a profile or a model.
         parts: the names of parts that a profile's plan must include.
         is_strict: whether the symptoms of open bugs count as violations.
         keep_all: whether the trace keeps every event as text.
@@ -126,7 +117,7 @@ def run(
     words += [f"--only {only}"] if only else []
     words += [f"--with {name}" for name in parts]
     replay = " ".join(words)
-    kind = only or kind_of(seed)
+    kind = only or kind_of(seed) or "cluster"
     plan = PROFILES[kind].including(parts).draw(seed) if kind in PROFILES else None
     try:
         with (
@@ -148,7 +139,7 @@ def run(
 
 
 def kind_of(seed: int) -> str | None:
-    """The special kind of world that a seed draws; None for an ordinary one."""
+    """The special kind of world that a seed draws; None for one of the profile `cluster`."""
     kinds = [
         kind
         for kind, (first, modulus, remainders) in SEEDS_BY_KIND.items()
@@ -158,21 +149,11 @@ def kind_of(seed: int) -> str | None:
     return kinds[0] if kinds else None
 
 
-def _on_its_disks(seed: int, plan: Plan) -> Plan:
-    has_slow_disks = seed >= NAMED_SEEDS and seed % 16 in (4, 10)
-    return with_slow_disks(plan) if has_slow_disks else plan
-
-
-def _run_model(seed: int, kind: str | None, *, keep_all: bool) -> Result:
-    read_s = SLOW_READ_S if seed >= NAMED_SEEDS and seed % 7 == 2 else None
-    how = {"keep_all": keep_all, "read_s": read_s}
-    if kind in MODELS:
-        draw_plan, run_plan, has_cold_seeds = MODELS[kind]
-        return run_plan(seed, draw_plan(seed), **how if has_cold_seeds else {"keep_all": keep_all})
-    if kind in FEATURES:
-        plan = _on_its_disks(seed, draw_for(seed, FEATURES[kind]))
-        return of_cluster.run_plan(seed, plan, keep_all=keep_all)
-    return of_cluster.run_plan(seed, _on_its_disks(seed, draw(seed)), keep_all=keep_all)
+def _run_model(seed: int, kind: str, *, keep_all: bool) -> Result:
+    draw_plan, run_plan, has_cold_seeds = MODELS[kind]
+    if has_cold_seeds and seed >= NAMED_SEEDS and seed % 7 == 2:
+        return run_plan(seed, draw_plan(seed), keep_all=keep_all, read_s=SLOW_READ_S)
+    return run_plan(seed, draw_plan(seed), keep_all=keep_all)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -264,7 +245,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, help="run this one only, and print its digest")
     parser.add_argument("--trace", action="store_true", help="print traces too")
     parser.add_argument("--events", action="store_true", help="print a seed's readable events")
-    parser.add_argument("--only", choices=[*PROFILES, *MODELS, *FEATURES], help="one kind of seed")
+    parser.add_argument("--only", choices=[*PROFILES, *MODELS], help="one kind of seed")
     parser.add_argument(
         "--with",
         dest="parts",

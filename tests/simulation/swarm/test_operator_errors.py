@@ -9,7 +9,7 @@ from dynamo.node.membership.gate import MembershipGate
 from tests.simulation.support.accidents import ROLLBACKS, STRANGER
 from tests.simulation.support.sides import BOTH_SIDES
 from tests.simulation.swarm.cluster.plans import draw
-from tests.simulation.swarm.cluster.trial import run_plan
+from tests.simulation.swarm.cluster.profile import run_plan
 
 pytestmark = pytest.mark.simulation
 

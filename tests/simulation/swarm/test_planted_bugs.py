@@ -36,7 +36,7 @@ from tests.simulation.swarm.cluster.plans import (
     with_slow_disks,
     with_small_limits,
 )
-from tests.simulation.swarm.cluster.trial import run_plan
+from tests.simulation.swarm.cluster.profile import run_plan
 from tests.simulation.swarm.conditions.clients import with_bucket_types
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

@@ -17,6 +17,7 @@ from tests.simulation.support.asking import key_of
 from tests.simulation.support.bottleneck import SLACK, SLACK_S, Bottleneck, delay_links
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.full_disks import BAD_DISK_ERRORS
 from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.bottlenecks.events import FAST_BYTES_PER_S, Events
@@ -31,7 +32,6 @@ from tests.simulation.swarm.bottlenecks.plans import (
 )
 from tests.simulation.swarm.bottlenecks.readers import Readers
 from tests.simulation.swarm.bottlenecks.small_writes import SmallWrites
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.simulation.swarm.engine.result import Result
 from tests.support.http_client import PLAIN

@@ -19,7 +19,7 @@ from tests.simulation.support.asking import BUCKET
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.swarm.cluster.history import History
 from tests.simulation.swarm.cluster.last_write_wins_checks import check_newest
-from tests.simulation.swarm.cluster.workload import CHANGING
+from tests.simulation.swarm.cluster.object_clients import CHANGING
 
 LABELS = ("label_a", "label_b", "label_c")
 """Custom properties that the store keeps without interpreting. Their values are distinguishable."""

@@ -39,9 +39,9 @@ from tests.simulation.swarm.cluster.nemesis import (
     TIME,
     Troubles,
 )
+from tests.simulation.swarm.cluster.object_clients import CHANGING, Mix
 from tests.simulation.swarm.cluster.operators import Changes
 from tests.simulation.swarm.cluster.ttl_clients import LONG_S, Visits
-from tests.simulation.swarm.cluster.workload import CHANGING, Mix
 from tests.simulation.swarm.features.table import FEATURES
 from tests.simulation.swarm.keys.plans import KeyPlan
 

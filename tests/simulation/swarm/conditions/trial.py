@@ -52,7 +52,7 @@ def draw(seed):
 
 
 def run_plan(seed, plan, *, keep_all=False, read_s=None):
-    """Run the world of a plan, as `cluster.trial.run_plan`."""
+    """Run and check a plan. The seed determines everything that the plan leaves open."""
     messages, options = FaultyMessages(), replace(plan.options, keep_all=keep_all, read_s=read_s)
     with messages.installed():
         return in_world(seed, options, lambda world: ConditionsTrial(world, plan, messages).run())

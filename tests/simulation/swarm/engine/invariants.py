@@ -78,9 +78,13 @@ async def check_nodes(site):
     worlds = site.worlds
     site.violations += await lasting_wrong_chunks(*worlds)
     for world in worlds:
-        site.violations += world.stalls.broken_rules()
         for text in hint_accounting_errors(world):
             site.report("hints", "*", text)
+
+
+def check_stalls(site):
+    for world in site.worlds:
+        site.violations += world.stalls.broken_rules()
 
 
 def _leftovers(world):

@@ -84,6 +84,9 @@ class Part:
     async def check(self):
         """Check the final state. All faults have ended, and the replicas have converged."""
 
+    async def check_destructively(self):
+        """Run a last check, which may leave the cluster unusable. No node is restarted."""
+
     def report(self, rule, key, text):
         """Record that a rule is broken."""
         self.site.report(rule, key, f"{self.name}: {text}")

@@ -241,7 +241,7 @@ class RoundClock:
 
     Attributes:
         faults, operations: those of the round.
-        actions: the tasks that run the operations.
+        actions, work: the tasks that run the operations, and those that run the workloads.
         onset_s: when the first fault begins.
         has_ended: set when the clients should stop.
         fault_hold: while a workload holds this lock, the faults outlast their planned duration.
@@ -251,6 +251,7 @@ class RoundClock:
         self.faults = faults
         self.operations = operations
         self.actions = ()
+        self.work = ()
         self.onset_s = onset_s
         self.has_ended = asyncio.Event()
         self.fault_hold = asyncio.Lock()

@@ -109,6 +109,9 @@ class _Trial:
                     await self._run_round(faults, operations)
                 await self._check()
                 site.cancel_background_tasks()
+                for part in self.parts:
+                    await part.check_destructively()
+                invariants.check_stalls(site)
         return Result.of(
             world,
             violations=site.violations,
@@ -150,6 +153,7 @@ class _Trial:
             working = [tasks.create_task(workload.run()) for workload in workloads]
             actions = {part: tasks.create_task(part.run()) for part in operations}
             site.round.actions = actions.values()
+            site.round.work = working
             await asyncio.gather(*map(self._run_fault, faults), *actions.values())
             if working:
                 await asyncio.wait(working, timeout=self._draw_aftermath_s(faults))

@@ -14,9 +14,9 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.lag import PROBATION_S_MAX
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.settings.schema import ClusterConfig
+from tests.simulation.support.full_disks import BAD_DISK_ERRORS
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.guards.clients import CLIENTS, SLOPPY_DATABASE, TYPES
 from tests.simulation.swarm.guards.triggers import Triggers
@@ -38,7 +38,7 @@ OPTIONS = WorldOptions(
 
 
 def run_plan(seed, plan, *, keep_all=False, read_s=None):
-    """Run the world of a plan, as `cluster.trial.run_plan`."""
+    """Run and check a plan. The seed determines everything that the plan leaves open."""
     options = replace(OPTIONS, nodes=plan.nodes, seeds=plan.nodes, keep_all=keep_all, read_s=read_s)
     return in_world(seed, options, lambda world: _run(world, plan), excused=BAD_DISK_ERRORS)
 

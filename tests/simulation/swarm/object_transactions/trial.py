@@ -30,7 +30,7 @@ FOLLOWED_S_MAX = 20.0
 
 
 def run_plan(seed, plan, **options):
-    """Run the world of a plan, as `cluster.trial.run_plan`."""
+    """Run and check a plan. The seed determines everything that the plan leaves open."""
     return trial.run_plan(seed, plan, trial_class=_ObjectTrial, **options)
 
 

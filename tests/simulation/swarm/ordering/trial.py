@@ -39,7 +39,7 @@ LEAP_NOTICED_S_MAX = INTERVAL_S + 2 * CHECK_S
 
 
 def run_plan(seed, plan, *, keep_all=False, read_s=None):
-    """Run the world of a plan, as `cluster.trial.run_plan`."""
+    """Run and check a plan. The seed determines everything that the plan leaves open."""
     messages, options = FaultyMessages(), replace(plan.options, keep_all=keep_all, read_s=read_s)
     with messages.installed():
         return in_world(seed, options, lambda world: OrderingTrial(world, plan, messages).run())

@@ -12,8 +12,8 @@ import asyncio
 import math
 
 from chaos.checkers.recordings.values import make_incompressible_text
+from tests.simulation.support.full_disks import BAD_DISK_ERRORS
 from tests.simulation.swarm.checkers.knowledge import ERROR_S
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.engine.part import OneOf
 from tests.simulation.swarm.workloads.application import Application
 

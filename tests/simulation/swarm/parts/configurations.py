@@ -8,8 +8,8 @@ from chaos.simulation.links import LatencyProfile
 from dynamo.core.chunks.workspace import LEAF_BYTES
 from dynamo.core.ids import Bucket
 from tests.simulation.support.chunks import small_chunks
+from tests.simulation.support.full_disks import BAD_DISK_ERRORS
 from tests.simulation.swarm.cluster.plans import SLOW_READ_S
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.engine.part import OneOf, Part
 from tests.simulation.swarm.engine.ports import ask_redis
 from tests.simulation.swarm.parts.regions import Regions

@@ -13,7 +13,7 @@ from itertools import permutations, product
 from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import until
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
+from tests.simulation.support.full_disks import BAD_DISK_ERRORS
 from tests.simulation.swarm.engine.part import OneOf, Part
 from tests.simulation.swarm.engine.site import RECOVERY_S_MAX
 from tests.simulation.swarm.ordering.messages import FaultyMessages, MessageFaults

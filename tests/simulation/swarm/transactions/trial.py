@@ -19,11 +19,11 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.features.redis.api.databases import DATABASES
 from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.copies import convergence_problems, copies_by_node
+from tests.simulation.support.full_disks import BAD_DISK_ERRORS
 from tests.simulation.support.restoring import restore_backups, take_backups
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.support.upgrades import at_previous_level, levels, upgrade
-from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.ordering.messages import FaultyMessages
 from tests.simulation.swarm.transactions.clients import Clients
@@ -39,7 +39,7 @@ IN_FLIGHT_MAX = 8
 
 
 def run_plan(seed, plan, *, keep_all=False, read_s=None, trial_class=None):
-    """Run the world of a plan, as `cluster.trial.run_plan`."""
+    """Run and check a plan. The seed determines everything that the plan leaves open."""
     trial_class = trial_class or TransactionTrial
     messages = FaultyMessages()
     stalls = StepStalls(plan.stalled)
