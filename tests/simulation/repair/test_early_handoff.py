@@ -1,11 +1,15 @@
 """A read has its key's hints delivered first, but never fails because of that."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from chaos.simulation.world import until
 from dynamo.node.repair.handoff import Handoff
+from dynamo.node.repair.hint_announcer import HintAnnouncer
+from dynamo.node.repair.hint_holders import HintHolders
+from dynamo.rpc.messages.hints import HintsDelivered
 from tests.simulation.support.key_under_test import with_key
 
 pytestmark = [pytest.mark.simulation]
@@ -110,6 +114,33 @@ def test_hint_is_requested_again_once_its_receivers_are_reachable(monkeypatch):
             assert (await key.ask(key.primaries[0], "GET")).status == 404
             assert key.took_s < 0.1
         await asyncio.sleep(2)
+        assert (await key.ask(key.primaries[0], "GET")).body == b"new"
+
+    after_partition(scenario)
+
+
+def test_hint_is_requested_again_after_the_placement_has_changed(monkeypatch):
+    def deny(_holders, holder, _keys, on_reply):
+        """During a move, the hint still belongs to a former primary."""
+        asyncio.get_running_loop().call_soon(on_reply, holder, HintsDelivered([], [], []))
+
+    async def scenario(key):
+        with monkeypatch.context() as patch:
+            patch.setattr(HintHolders, "request_delivery", deny)
+            for name in key.primaries:
+                assert (await key.ask(name, "GET", query="?r=3")).status == 404
+        assert (await key.ask(key.primaries[0], "GET")).status == 404
+        # A new announcement would also make the replicas ask again, but it may come too late.
+        monkeypatch.setattr(HintAnnouncer, "_update", lambda *_: None)
+        placement = key.world.node(key.primaries[0]).view.placement
+        fact = replace(placement, epoch=placement.epoch + 1).to_fact()
+
+        async def move(node):
+            node.view.merge_fact(fact)
+
+        for name in key.world.names:
+            await key.world.call(name, move)
+        await asyncio.sleep(0.5)
         assert (await key.ask(key.primaries[0], "GET")).body == b"new"
 
     after_partition(scenario)
