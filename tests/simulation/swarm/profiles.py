@@ -10,6 +10,7 @@ from tests.simulation.swarm.engine.part import OneOf
 from tests.simulation.swarm.engine.plan import Choice, Profile
 from tests.simulation.swarm.engine.workload import Workload
 from tests.simulation.swarm.grace import profile as grace
+from tests.simulation.swarm.healing import profile as healing
 from tests.simulation.swarm.late import profile as late
 from tests.simulation.swarm.machines import profile as machines
 from tests.simulation.swarm.onset import profile as onset
@@ -80,6 +81,7 @@ PROFILES = {
         ),
     ),
     "grace": grace.PROFILE,
+    "healing": healing.PROFILE,
     "late": late.PROFILE,
     "machines": machines.PROFILE,
     "onset": onset.PROFILE,

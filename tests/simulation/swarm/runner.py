@@ -32,8 +32,6 @@ from tests.simulation.swarm.engine import coverage, trial
 from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.guards import trial as of_guards
 from tests.simulation.swarm.guards.plans import draw as draw_guards
-from tests.simulation.swarm.healing import trial as of_healing
-from tests.simulation.swarm.healing.plans import draw as draw_healing
 from tests.simulation.swarm.neighbours import trial as of_neighbours
 from tests.simulation.swarm.neighbours.plans import draw as draw_neighbours
 from tests.simulation.swarm.object_transactions import trial as of_object_transactions
@@ -86,7 +84,6 @@ MODELS = {
     GUARDS: (draw_guards, of_guards.run_plan, True),
     WINNERS: (slow_races.draw, slow_races.run_plan, False),
     NEIGHBOURS: (draw_neighbours, of_neighbours.run_plan, False),
-    HEALING: (draw_healing, of_healing.run_plan, False),
     BOTTLENECKS: (draw_bottlenecks, of_bottlenecks.run_plan, False),
     ACTORS: (of_actors.draw, of_actors.run_plan, False),
 }

@@ -158,7 +158,8 @@ class _Trial:
             if working:
                 await asyncio.wait(working, timeout=self._draw_aftermath_s(faults))
             site.round.has_ended.set()
-        await site.wait_until_settled()
+        if all(workload.awaits_recovery for workload in workloads):
+            await site.wait_until_settled()
         for workload in workloads:
             await workload.finish_round()
         effective = faults + [part for part, action in actions.items() if action.result()]

@@ -52,6 +52,7 @@ class Workload(Part):
         level: the feature level below which the workload does not run.
         lead_s: how long it must run before the first fault begins, if that matters.
         aftermath_s: how long it must run after the faults have ended, if that matters.
+        awaits_recovery: whether the cluster must settle after each round.
         shares: maps each bucket that the regions must share for it to the options of `share`.
         tolerates_flushes: whether operators may flush its bucket. See `Site.may_be_flushed`.
         bucket: its own bucket or database.
@@ -64,6 +65,7 @@ class Workload(Part):
     level = LEVEL_MIN
     lead_s = None
     aftermath_s = 0
+    awaits_recovery = True
     shares = MappingProxyType({})
     tolerates_flushes = False
 

@@ -2,71 +2,63 @@
 
 import asyncio
 from contextlib import contextmanager
-from itertools import permutations
+from itertools import product
 from unittest.mock import patch
 
 from chaos.simulation.links import Cut
 from dynamo.node.repair import handoff
 from tests.planted.replacing import replaced
+from tests.simulation.swarm.engine.part import OneOf
+from tests.simulation.swarm.parts import faults
 
 THROTTLED_BATCH = 1
 THROTTLED_PAUSE_S = 2.0
 
 
-class Fault:
-    """The fault of one round.
+class _MissedWrites(faults.Fault):
+    """The victims miss writes. They are random nodes, or all the primaries of one partition."""
 
-    Attributes:
-        victims: the nodes that miss writes.
-        entry_nodes: the nodes through which clients write during the fault.
-    """
+    duration_s = OneOf(1.5, 3.0, 4.5, 6.0)
+    hits_all_primaries = OneOf(False, True)
 
-    def __init__(self, world, planned, n, rng):
-        self._world = world
-        self._kind = planned.fault
-        self._rng = rng
-        names = world.names
-        primaries = [*rng.choice(world.node(names[0]).ring.placement.replicas)[:n]]
-        if self._kind == "one_node_cut_off":  # the stand-ins still reach the victims
-            self.entry_nodes = primaries[:1]
-            self.victims = primaries[1:]
-            return
-        victims = rng.sample(names, rng.choice((2, 2, 3)))
-        self.victims = (primaries if planned.hits_all_primaries else victims)[: len(names) - 2]
-        others = [name for name in names if name not in self.victims]
-        self.entry_nodes = names if self._kind == "partition" else others
+    @property
+    def entry_nodes(self):
+        """The nodes through which clients write during the fault."""
+        return self.world.names if self.is_partition else self.others
 
-    def begin(self):
-        world = self._world
-        mode = self._rng.choice([*Cut])
-        world.trace.note_readable_event(f"fault: {self._kind} {self.victims}, {mode.value}")
-        for link in permutations(world.names, 2):
-            if self._is_cut(*link):
-                world.network.cut(*link, mode)
-        for name in self.victims:
-            if self._kind == "pause":
-                world.pause(name)
-            elif self._kind in ("kill", "power_off"):
-                world.crash(name, silent=self._kind == "power_off")
+    def _choose_primaries(self):
+        replicas = self.rng.choice(self.world.node(self.world.names[0]).ring.placement.replicas)
+        return list(replicas[: self.site.workloads[0].n])
 
-    def _is_cut(self, source, target):
-        is_inbound = source not in self.victims and target in self.victims
-        is_outbound = source in self.victims and target not in self.victims
-        if self._kind == "partition":
-            return is_inbound or is_outbound
-        if self._kind == "one_node_cut_off":
-            return (is_inbound or is_outbound) and self.entry_nodes[0] in (source, target)
-        return {"inbound": is_inbound, "outbound": is_outbound}.get(self._kind, False)
+    def _choose_victims(self):
+        names = self.world.names
+        victims = self.rng.sample(names, self.rng.choice((2, 2, 3)))
+        return (self._choose_primaries() if self.hits_all_primaries else victims)[: len(names) - 2]
 
-    async def end(self):
-        world = self._world
-        world.trace.note_readable_event("the fault ends")
-        world.network.heal_all()
-        for name in world.names:
-            if world.machines[name].is_paused:
-                world.resume(name)
-        stopped = [name for name in world.names if world.machines[name].process is None]
-        await asyncio.gather(*map(world.start, stopped))
+
+class OneNodeCutOff(_MissedWrites, faults.LinkFault):
+    """One primary loses the others, which the stand-ins still reach."""
+
+    name = "one-node-cut-off"
+    entry_nodes = ()
+
+    def _choose_victims(self):
+        first, *others = self._choose_primaries()
+        self.entry_nodes = [first]
+        return others
+
+    def choose_links(self):
+        return [*product(self.entry_nodes, self.victims), *product(self.victims, self.entry_nodes)]
+
+
+def _missing_writes(fault, **attributes):
+    return type(fault.__name__, (_MissedWrites, fault), attributes)
+
+
+PARTITION = _missing_writes(faults.Partition, weight=2)
+ONE_WAY = _missing_writes(faults.OneWayPartition, weight=2, modes=tuple(Cut))
+KILL, POWER_OFF, PAUSE = map(_missing_writes, (faults.Kill, faults.PowerOff, faults.Pause))
+FAULTS = (PARTITION, ONE_WAY, KILL, POWER_OFF, PAUSE, OneNodeCutOff)
 
 
 class HandoffThrottle:
