@@ -13,6 +13,7 @@ from tests.simulation.swarm.grace import profile as grace
 from tests.simulation.swarm.healing import profile as healing
 from tests.simulation.swarm.late import profile as late
 from tests.simulation.swarm.machines import profile as machines
+from tests.simulation.swarm.neighbours import profile as neighbours
 from tests.simulation.swarm.onset import profile as onset
 from tests.simulation.swarm.outages import profile as outages
 from tests.simulation.swarm.parts import operations
@@ -84,6 +85,7 @@ PROFILES = {
     "healing": healing.PROFILE,
     "late": late.PROFILE,
     "machines": machines.PROFILE,
+    "neighbours": neighbours.PROFILE,
     "onset": onset.PROFILE,
     "outages": outages.PROFILE,
     "region-outages": outages.REGIONS_PROFILE,

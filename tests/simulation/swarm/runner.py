@@ -32,8 +32,6 @@ from tests.simulation.swarm.engine import coverage, trial
 from tests.simulation.swarm.engine.result import Result
 from tests.simulation.swarm.guards import trial as of_guards
 from tests.simulation.swarm.guards.plans import draw as draw_guards
-from tests.simulation.swarm.neighbours import trial as of_neighbours
-from tests.simulation.swarm.neighbours.plans import draw as draw_neighbours
 from tests.simulation.swarm.object_transactions import trial as of_object_transactions
 from tests.simulation.swarm.object_transactions.plans import draw as draw_object_transactions
 from tests.simulation.swarm.ordering import trial as of_ordering
@@ -83,7 +81,6 @@ MODELS = {
     OBJECT_TRANSACTIONS: (draw_object_transactions, of_object_transactions.run_plan, True),
     GUARDS: (draw_guards, of_guards.run_plan, True),
     WINNERS: (slow_races.draw, slow_races.run_plan, False),
-    NEIGHBOURS: (draw_neighbours, of_neighbours.run_plan, False),
     BOTTLENECKS: (draw_bottlenecks, of_bottlenecks.run_plan, False),
     ACTORS: (of_actors.draw, of_actors.run_plan, False),
 }

@@ -81,7 +81,7 @@ class ApplicationClient(_Client):
 
     def __init__(self, world, protocol, plan, seen):
         super().__init__(world, f"{protocol}-application", PROTOCOL_CLASSES[protocol]("1"), seen)
-        self._has_faults = bool(plan.faults)
+        self._has_faults = plan.has_faults
 
     async def _send_request(self):
         operation, value = self._rng.choice((("get", ""), ("get", ""), ("put", "x")))

@@ -1,19 +1,26 @@
 """Waiting requests keep their guarantees, and the checks detect missing safeguards."""
 
-from dataclasses import replace
-
 import pytest
 
 from dynamo.api.fairness.scheduler import FairScheduler
 from tests.planted.replacing import replaced
 from tests.search import SEARCH
-from tests.simulation.swarm.neighbours.plans import NeighbourPlan, draw
-from tests.simulation.swarm.neighbours.trial import run_plan
+from tests.simulation.swarm.engine.plan import plan_of
+from tests.simulation.swarm.engine.trial import run_plan
+from tests.simulation.swarm.neighbours.profile import ENDINGS, PROFILE, PROTOCOLS, Freeze, HeavyJob
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
-SMALL = NeighbourPlan(jobs=("small",))
-LARGE = NeighbourPlan(jobs=("large",), has_lag=False)
+USUAL = HeavyJob.using(protocols=PROTOCOLS, endings=ENDINGS, clients=20, in_flight_max=4096)
+
+
+def plan_with(job, *faults, **attributes):
+    workload = USUAL.using(jobs=(job,), has_lag=job != "large", **attributes)
+    return plan_of(workload, *faults, nodes=3)
+
+
+SMALL = plan_with("small")
+LARGE = plan_with("large")
 WAIT = "dynamo.api.fairness.waits.RequestWait"
 SCHEDULER = "dynamo.api.fairness.scheduler.FairScheduler"
 
@@ -21,31 +28,36 @@ MISSING_SAFEGUARDS = {
     # name: (method, its constant result, plan, violated rule)
     "disconnect": (f"{WAIT}._total_wait_s", 0.0, LARGE, "abandoned write"),
     "memory wait": (f"{WAIT}.late_write_error", None, LARGE, "abandoned write"),
-    "half-close": (f"{WAIT}._total_wait_s", 1.0, SMALL, "half-close"),
+    "half-close": (
+        f"{WAIT}._total_wait_s",
+        1.0,
+        plan_with("small", endings=("half-close",)),
+        "half-close",
+    ),
     "held keys": (
         f"{WAIT}.begin",
         None,
-        NeighbourPlan(jobs=("multi-key",), endings=("close",)),
+        plan_with("multi-key", endings=("close",)),
         "abandoned write",
     ),
-    "freeze": (f"{WAIT}.late_write_error", None, replace(SMALL, faults=("freeze",)), "frozen node"),
+    "freeze": (f"{WAIT}.late_write_error", None, plan_with("small", Freeze), "frozen node"),
     "deadline": (
         "dynamo.http.deadlines.WriteDeadline.check",
         None,
-        replace(LARGE, endings=("deadline",)),
+        plan_with("large", endings=("deadline",)),
         "deadline",
     ),
     "leases": ("dynamo.api.memory.gate.MemoryGate.release_kept", None, LARGE, "leaked memory"),
     "buffers": (
         "dynamo.api.memory.buffers.Reservation.release",
         None,
-        replace(LARGE, clients=1),
+        plan_with("large", clients=1),
         "leaked memory",
     ),
     "shares": (
         f"{SCHEDULER}.must_reject",
         True,
-        replace(SMALL, protocols=("http",), in_flight_max=10),
+        plan_with("small", protocols=("http",), in_flight_max=10),
         "rejected application",
     ),
 }
@@ -57,7 +69,7 @@ def is_detected(plan, rule):
 
 
 def test_invariants_hold_beside_a_heavy_job():
-    result = run_plan(SEARCH.seed, draw(SEARCH.seed))
+    result = run_plan(SEARCH.seed, PROFILE.draw(SEARCH.seed))
     assert not result.violations, str(result)
 
 
@@ -67,7 +79,7 @@ def test_invariants_hold_beside_a_heavy_job():
         (SMALL, {"delayed small", "job delete ok"}),
         (LARGE, {"delayed large", "waited for memory"}),
         (
-            NeighbourPlan(jobs=("multi-key",), in_flight_max=20),
+            plan_with("multi-key", in_flight_max=20),
             {"delayed multi-key", "rejected multi-key"},
         ),
     ],
