@@ -1,4 +1,8 @@
-"""Draws and runs a sequence of restarts, with writes after each one."""
+"""Draws and runs a sequence of restarts, with writes after each one.
+
+This is not a profile of the runner, whose supervisor would restart the nodes that must refuse to
+run on a cloned or rolled-back disk.
+"""
 
 import asyncio
 import random

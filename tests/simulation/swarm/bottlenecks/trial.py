@@ -1,4 +1,8 @@
-"""Checks that repair finishes behind a lasting bottleneck, and that it resurrects nothing."""
+"""Checks that repair finishes behind a lasting bottleneck, and that it resurrects nothing.
+
+This is not a profile of the runner, which checks the state after all faults have ended. Here the
+link stays slow to the end, and the deadlines follow from its speed.
+"""
 
 import asyncio
 from collections import Counter

@@ -8,6 +8,9 @@ certain   every command is answered; beside a move or a jump of clocks it may be
           but its outcome is never unknown, except for a plain SET just after most clocks have
           jumped ahead by 10 s or more
 one link  with one link cut for long, each node answers 99 % of its commands
+
+This is not a profile of the runner, whose rounds last for a time. The search for an order needs
+short histories, so a round here has a number of commands, and an event happens between them.
 """
 
 import asyncio

@@ -5,6 +5,9 @@ Requests for a few keys come in rounds, amid faults of single messages and one e
 
 prompt    Every request succeeds within two seconds, which deadlocks or starvation would exceed. An
           EXEC may fail instead if another client has written a watched key.
+
+This is not a profile of the runner, whose faults know nothing of the clients. Here each event
+sends, stops and checks requests itself, which keeps the histories short enough to be searched.
 """
 
 import asyncio
