@@ -15,6 +15,7 @@ local pack, unpack = string.pack, string.unpack
 
 -- For each partition, the comma-separated names of its servers. Empty while they are unknown.
 local primaries = {}
+local separators = {} -- of the grouped bucket types, by name
 
 -- Hashing
 
@@ -86,14 +87,53 @@ local function split_path(path)
   return "default", match(path, "^/+riak/+([^/]+)/+([^/]+)")
 end
 
--- The servers for a path, best first, or "" for round robin.
-local function find_primaries(path)
+local QUERY_RESOURCES = { keys = true, count = true, bulk = true, index = true, watch = true }
+
+-- The text before the first separator, or nil if there is none.
+local function group_in(name, separator)
+  local at = name and find(name, separator, 1, true)
+  return at and string.sub(name, 1, at - 1)
+end
+
+-- The group within which a range, listing, count, index query or watch lies, or nil.
+local function find_group(path, query)
+  local bucket_type, resource = match(path, "^/+types/+([^/]+)/+buckets/+[^/]+/+(%l+)")
+  local separator = QUERY_RESOURCES[resource] and separators[decode(bucket_type)]
+  if not separator then
+    return nil
+  end
+  local given = {}
+  for parameter in string.gmatch(query, "[^&]+") do
+    local name, value = match(parameter, "^([^=]*)=?(.*)")
+    given[name] = decode(value)
+  end
+  if given.group or given.index then -- the bounds of an index are terms, and not keys
+    return given.group
+  end
+  if given.key then
+    return group_in(given.key, separator) or given.key
+  end
+  local first = group_in(given.start, separator)
+  return group_in(given.prefix, separator) or (first == group_in(given["end"], separator) and first)
+end
+
+local function primaries_of(hashed_bytes)
+  local partition = ((murmur3(hashed_bytes) >> 32) * #primaries) >> 32
+  return primaries[partition + 1]
+end
+
+-- The servers for a path and its query, best first, or "" for round robin.
+local function find_primaries(target)
+  local query_at = find(target, "?", 1, true)
+  local path = query_at and string.sub(target, 1, query_at - 1) or target
   if #primaries == 0 or #path > PATH_BYTES_MAX then
     return ""
   end
   local bucket_type, bucket, key = split_path(path)
   if not key then
-    return ""
+    local has_query = query_at and #target <= PATH_BYTES_MAX
+    local group = has_query and find_group(path, string.sub(target, query_at + 1))
+    return group and primaries_of(group) or ""
   end
   if find(path, "%", 1, true) or find(path, "+", 1, true) then
     bucket_type = decode(bucket_type)
@@ -103,9 +143,10 @@ local function find_primaries(path)
   if #bucket_type > 255 then -- its length must fit in one byte
     return ""
   end
-  local hash = murmur3(pack(">s1s2", bucket_type, bucket) .. key)
-  local partition = ((hash >> 32) * #primaries) >> 32
-  return primaries[partition + 1]
+  if separators[bucket_type] then
+    return primaries_of(group_in(key, separators[bucket_type]) or key)
+  end
+  return primaries_of(pack(">s1s2", bucket_type, bucket) .. key)
 end
 
 -- The placement
@@ -138,7 +179,16 @@ local function fetch_placement(socket)
   if status ~= "200" then
     error(status and "status " .. status or "no response", 0)
   end
-  return match(response, '"replicas"%s*:%s*(%b[])') or error("malformed response", 0)
+  local replicas = match(response, '"replicas"%s*:%s*(%b[])') or error("malformed response", 0)
+  return replicas, match(response, '"group_separators"%s*:%s*(%b{})') or ""
+end
+
+local function parse_separators(json)
+  local by_type = {}
+  for name, separator in string.gmatch(json, '"([^"]+)"%s*:%s*"([^"]+)"') do
+    by_type[decode(name)] = decode(separator)
+  end
+  return by_type
 end
 
 -- Nodes without a server line are omitted, so that the next primary is used instead.
@@ -162,13 +212,14 @@ local function follow_placement()
   local failures = 0
   while true do
     local socket = core.tcp()
-    local is_fetched, result = pcall(fetch_placement, socket)
+    local is_fetched, result, separators_json = pcall(fetch_placement, socket)
     socket:close()
     if is_fetched then
       if failures >= FAILURES_MAX then
         core.Warning("route-by-key: the placement is available again")
       end
       failures = 0
+      separators = parse_separators(separators_json)
       if result ~= current_json then
         primaries = parse_replicas(result)
         current_json = result
@@ -206,8 +257,8 @@ local suspects = nil -- a set of server names, or nil if there are none
 local substitutes = {} -- the names of the healthy servers, while there are suspects
 local substitute_index = 0
 
-local function choose_servers(path)
-  local names = find_primaries(path)
+local function choose_servers(target)
+  local names = find_primaries(target)
   if not suspects then
     return names
   end

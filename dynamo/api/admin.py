@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
+from urllib.parse import quote
 
 from msgspec.structs import replace
 
@@ -208,6 +209,10 @@ class AdminReports:
                 record.node_id: str(record.http)
                 for record in self._view.membership.present_members()
                 if record.node_id in placement.members
+            },
+            group_separators={
+                quote(name): quote(separator, safe=":/")
+                for name, separator in self._view.properties.group_separators.items()
             },
         )
 

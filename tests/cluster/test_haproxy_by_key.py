@@ -155,6 +155,32 @@ async def test_seeded_keys_reach_their_first_primary_on_every_route(tmp_path):
         assert len(cluster.data_connections) < 50
 
 
+async def test_grouped_keys_and_queries_reach_the_first_primary_of_their_group(tmp_path, capfd):
+    bucket = "/types/my+rooms/buckets/b"
+    within_group = [
+        *("keys/{0}", "keys/{0}%7C1%7C2?r=1", "datatypes/{0}%7c", "keys?keys=true&prefix={0}%7C"),
+        *("count?group={0}", "index/age_int/1/2?group={0}", "bulk/range?index=a_bin&group={0}"),
+        *("bulk/range?end={0}%7C9&start={0}%7C1", "watch?prefix={0}%7Cx", "watch?key={0}%7C1"),
+    ]
+    across_groups = [
+        *("count", "count?prefix=ann", "bulk/range?index=a_bin&prefix=ann%7C"),
+        *("bulk/range?start=ann%7C1&end=bob%7C1", "watch?start=ann%7C1", "props?group=ann"),
+    ]
+    async with routed_cluster(tmp_path) as cluster:
+        placement = {"replicas": cluster.replicas, "group_separators": {"my%20rooms": "%7C"}}
+        cluster.placement_response = 200, json.dumps(placement)
+        for group in (b"ann", b"a b&=?/\xff", b"room" * 20):
+            first = cluster.replicas[Ring(256).partition_of_group(group)][0]
+            for template in within_group:
+                target = f"{bucket}/{template.format(quote_plus(group))}"
+                await cluster.wait_for_receivers(target, [first])
+        for resource in across_groups:
+            await cluster.wait_for_receivers(f"{bucket}/{resource}", NODES)
+        await cluster.wait_for_receivers("/types/other/buckets/b/count?group=ann", NODES)
+        await cluster.wait_for_receivers(f"{PATH}?r=1", cluster.primaries_of(PATH)[:1])
+    assert "Lua" not in capfd.readouterr().err
+
+
 def test_documented_vectors_match_the_ring():
     page = (MANUAL.parents[1] / "http/api.md").read_text()
     vectors = re.findall(r"\| `(/\S+)` \| `(\w+)` \| `(\w{16})` \| (\d+) \|", page)

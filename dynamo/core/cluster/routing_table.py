@@ -5,15 +5,17 @@ request.
 """
 
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from functools import cached_property, lru_cache
+from urllib.parse import unquote_to_bytes
 
 import msgspec
 
 from dynamo.core.cluster.ring import Ring, check_partitions
+from dynamo.core.ids import decode_key
 from dynamo.errors import CodecError, ConfigError
 
 
-class RoutingTable(msgspec.Struct, frozen=True, kw_only=True):
+class RoutingTable(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """The assignment of ring partitions to nodes in one placement epoch.
 
     Attributes:
@@ -23,6 +25,8 @@ class RoutingTable(msgspec.Struct, frozen=True, kw_only=True):
             of each list, so the first node is a primary for every bucket.
         moving: The number of partitions that are being transferred to other nodes.
         members: The client address (`host:port`) of each member, excluding removed members.
+        group_separators: The separator of each grouped bucket type. Names and separators are
+            percent-encoded. They can change without a new epoch.
     """
 
     node: str
@@ -30,9 +34,27 @@ class RoutingTable(msgspec.Struct, frozen=True, kw_only=True):
     replicas: Sequence[Sequence[str]]
     moving: int
     members: Mapping[str, str]
+    group_separators: Mapping[str, str] = {}
+
+    @cached_property
+    def separators(self) -> dict[bytes, bytes]:
+        """`group_separators`, decoded."""
+        items = self.group_separators.items()
+        return {unquote_to_bytes(name): unquote_to_bytes(text) for name, text in items if text}
+
+    def group_of(self, encoded_key: bytes) -> bytes | None:
+        """The group of an untagged key; None if its bucket type has no separator."""
+        separator = self.separators.get(encoded_key[1 : 1 + encoded_key[0]])
+        return separator and decode_key(encoded_key).key.partition(separator)[0]
+
+    def replicas_of_group(self, group: bytes) -> Sequence[str]:
+        """The nodes that serve all keys of a group."""
+        return self.replicas[_empty_ring(len(self.replicas)).partition_of_group(group)]
 
     def replicas_of(self, encoded_key: bytes) -> Sequence[str]:
         """The nodes that serve a key."""
+        if self.group_separators and (group := self.group_of(encoded_key)) is not None:
+            return self.replicas_of_group(group)
         return self.replicas[_empty_ring(len(self.replicas)).partition_of(encoded_key)]
 
 
