@@ -15,7 +15,7 @@ from dynamo.client.indexes import IndexQuery, Page, Term
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name, Quorum, bucket_path, key_report_path, name_bytes
 from dynamo.client.properties import put_properties
-from dynamo.client.requests import ClientRequest
+from dynamo.client.requests import ClientRequest, scope_of
 from dynamo.client.usage_warnings import (
     warn_of_partial,
     why_no_siblings,
@@ -39,6 +39,7 @@ class BucketAdmin:
         self,
         *,
         prefix: Name | None = None,
+        group: Name | None = None,
         reverse: bool = False,
         timeout_s: float = LISTING_S,
         sloppy_quorum: bool | None = None,
@@ -46,22 +47,44 @@ class BucketAdmin:
     ) -> AsyncIterator[str]:
         """Iterate over the keys that start with `prefix`, or scan the whole bucket for all keys.
 
-        With `reverse`, the keys are in descending order.
+        With `reverse`, the keys are in descending order. `group` is as in `range`.
 
         If keys could be missing, this raises an exception. With `allow_partial`, it issues a
         `PartialResultWarning` instead, and also asks stand-ins unless `sloppy_quorum` is false.
         """
         start = None if prefix is None else name_bytes(prefix)
+        scope = scope_of(self._requests.bucket, group, prefix)
         options = ("sloppy_quorum", sloppy_quorum), ("prefix", start), ("reverse", reverse or None)
         async for key in self._client_parts.stream_listing(
-            self._path, "keys", timeout_s, *options, allow_partial=allow_partial
+            self._path,
+            "keys",
+            timeout_s,
+            *options,
+            ("group", scope.group),
+            allow_partial=allow_partial,
+            scope=scope,
         ):
             yield key
 
-    async def count_keys(self, *, timeout_s: float = LISTING_S, allow_partial: bool = False) -> int:
-        """Return the number of keys that `list_keys` would yield. This scans the whole bucket."""
-        options = [("allow_partial", allow_partial or None)]
-        request = ClientRequest(method="GET", path=f"{self._path}/count", options=options)
+    async def count_keys(
+        self,
+        *,
+        prefix: Name | None = None,
+        group: Name | None = None,
+        timeout_s: float = LISTING_S,
+        allow_partial: bool = False,
+    ) -> int:
+        """Return the number of keys that `list_keys` would yield. This scans all of them."""
+        start = None if prefix is None else name_bytes(prefix)
+        scope = scope_of(self._requests.bucket, group, prefix)
+        options = (
+            ("prefix", start),
+            ("group", scope.group),
+            ("allow_partial", allow_partial or None),
+        )
+        request = ClientRequest(
+            method="GET", path=f"{self._path}/count", options=options, scope=scope
+        )
         document = parse_json_object(await self._client_parts.exchange(request, timeout_s))
         if not isinstance(count := document.get("count"), int):
             raise BadAnswer("key count response is missing 'count'", definite=True)
@@ -82,6 +105,7 @@ class BucketAdmin:
         first: Term,
         last: Term | None = None,
         *,
+        group: Name | None = None,
         reverse: bool = False,
         r: Quorum | None = None,
         allow_partial: bool = False,
@@ -96,6 +120,7 @@ class BucketAdmin:
                 themselves.
             first: The term to match, or the start of a range.
             last: The inclusive end of the range, or None to match only `first`.
+            group: Match only the keys of this group, as in `range`.
             reverse: Whether the results descend from `last` to `first`.
             r: The number of primaries that must respond for each ring partition.
             allow_partial: Whether to issue a `PartialResultWarning` instead of raising an
@@ -103,11 +128,11 @@ class BucketAdmin:
             timeout_s: The time limit for each page of results.
         """
         query = IndexQuery(
-            self._client_parts,
-            self._path,
+            self._requests,
             field,
             first,
             last,
+            group=group,
             reverse=reverse,
             r=r,
             allow_partial=allow_partial,
@@ -122,6 +147,7 @@ class BucketAdmin:
         *,
         size: int = 100,
         continuation: str | None = None,
+        group: Name | None = None,
         reverse: bool = False,
         r: Quorum | None = None,
         allow_partial: bool = False,
@@ -130,14 +156,14 @@ class BucketAdmin:
         """Return up to `size` results of `query`.
 
         To get the next page, repeat the call with the result's `continuation`. With
-        `allow_partial`, check `is_partial` on each page; no warning is issued.
+        `allow_partial` or within a group, check `is_partial` on each page; no warning is issued.
         """
         query = IndexQuery(
-            self._client_parts,
-            self._path,
+            self._requests,
             field,
             first,
             last,
+            group=group,
             reverse=reverse,
             r=r,
             allow_partial=allow_partial,

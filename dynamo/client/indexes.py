@@ -8,10 +8,10 @@ from dataclasses import replace
 from typing import NamedTuple, TypeVar
 
 from dynamo.client.answers import parse_json_object
-from dynamo.client.bucket_requests import SharedClientState
+from dynamo.client.bucket_requests import BucketRequestSender, SharedClientState
 from dynamo.client.errors import BadAnswer
-from dynamo.client.paths import Option, Quorum, index_query_path, name_bytes
-from dynamo.client.requests import ClientRequest
+from dynamo.client.paths import Name, Option, Quorum, bucket_path, index_query_path, name_bytes
+from dynamo.client.requests import ClientRequest, scope_of
 from dynamo.client.usage_warnings import warn_of_partial
 from dynamo.core.encoding.header_values import check_terms
 from dynamo.core.values import Value
@@ -123,21 +123,21 @@ async def fetch_most_complete_page(
 
 
 class IndexQuery:
-    """A secondary index query of one bucket. `bucket` is the bucket's URL path."""
+    """A secondary index query of one bucket."""
 
     def __init__(
         self,
-        shared: SharedClientState,
-        bucket: str,
+        requests: BucketRequestSender,
         field: str,
         first: Term,
         last: Term | None,
         *,
+        group: Name | None = None,
         reverse: bool = False,
         r: Quorum | None = None,
         allow_partial: bool = False,
     ) -> None:
-        self._client_parts = shared
+        self._client_parts = requests.client_parts
         self._reverse = reverse
         self._r = r
         self._allows_partial = allow_partial
@@ -146,7 +146,8 @@ class IndexQuery:
             name_bytes(_term_text(field, bound))
             for bound in (first, first if last is None else last)
         ]
-        self._path = index_query_path(bucket, name_bytes(field), *terms)
+        self._path = index_query_path(bucket_path(requests.bucket), name_bytes(field), *terms)
+        self._scope = scope_of(requests.bucket, group, None, *(terms if field == "$key" else ()))
 
     async def page(self, size: int, continuation: str | None, timeout_s: float | None) -> Page:
         """The first page, or the page after `continuation`."""
@@ -156,6 +157,7 @@ class IndexQuery:
             ("return_terms", True),
             ("reverse", self._reverse or None),
             ("r", self._r),
+            ("group", self._scope.group),
         ]
         return await fetch_most_complete_page(
             self._client_parts,
@@ -167,7 +169,7 @@ class IndexQuery:
         )
 
     async def _fetch(self, options: list[Option], timeout_s: float | None) -> Page:
-        request = ClientRequest(method="GET", path=self._path, options=options)
+        request = ClientRequest(method="GET", path=self._path, options=options, scope=self._scope)
         document = parse_json_object(await self._client_parts.exchange(request, timeout_s))
         match document.get("keys"), document.get("results"), document.get("continuation"):
             case [*keys], None, str() | None as following:

@@ -38,7 +38,8 @@ class StandInWarning(UserWarning):
 class PartialResultWarning(UserWarning):
     """Keys may be missing from a result, or outdated.
 
-    Only a listing, count or query with `allow_partial` issues this warning.
+    A range, listing, count or query issues this warning with `allow_partial`, or if it lies within
+    one group and only stand-ins have responded.
     """
 
 
@@ -73,7 +74,7 @@ def warn_of_stand_ins(consequence: str) -> None:
 
 
 def warn_of_partial(what: str) -> None:
-    """Warn that a result, such as a "count", is incomplete, as `allow_partial` has permitted."""
+    """Warn that a result, such as a "count", may be incomplete."""
     text = f"the {what} is partial, because nodes are unreachable or hints are pending"
     warn_at_caller(text, PartialResultWarning)
 

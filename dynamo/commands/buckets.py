@@ -33,6 +33,11 @@ _allow_partial = click.option(
     is_flag=True,
     help="If the result could be incomplete, print it with a warning instead of failing.",
 )
+_group = click.option(
+    "--group",
+    metavar="NAME",
+    help="Include only the keys of this group. The bucket type must have a group_separator.",
+)
 _name = click.argument("name", metavar="BUCKET", callback=check_bucket_argument)
 
 
@@ -48,6 +53,7 @@ _name = click.argument("name", metavar="BUCKET", callback=check_bucket_argument)
 @with_node_options
 @options.bucket_type
 @options.prefix
+@_group
 @options.index_option("List only keys that have this secondary index entry.")
 @click.option(
     "--to",
@@ -70,6 +76,7 @@ def keys(
     urls: list[str],
     bucket_type: str,
     prefix: str | None,
+    group: str | None,
     indexes: options.Entries,
     last: str | None,
     reverse: bool,
@@ -83,8 +90,8 @@ def keys(
     """List or search the keys in a bucket.
 
     Prints one key per line. A key that contains unprintable characters is printed as a JSON string.
-    Without --prefix, --index or --reverse, the command scans the whole bucket and the output is
-    unordered. A nonzero exit status means that the list is incomplete.
+    Without --prefix, --group, --index or --reverse, the command scans the whole bucket and the
+    output is unordered. A nonzero exit status or a warning means that the list is incomplete.
 
     With --conflicts, each key that cannot be read is reported on standard error, and the exit
     status is 1.
@@ -94,8 +101,8 @@ def keys(
         raise click.UsageError("specify either --prefix or a single --index")
     if last is not None and not entries:
         raise click.UsageError("--to requires --index FIELD=TERM as the start of the range")
-    if conflicts and (entries or reverse):
-        raise click.UsageError("--conflicts cannot be combined with --index or --reverse")
+    if conflicts and (entries or reverse or group is not None):
+        raise click.UsageError("--conflicts cannot be combined with --index, --group or --reverse")
     if r is not None and not (entries or conflicts):
         raise click.UsageError("-r requires --index FIELD=TERM or --conflicts")
     with SyncClient(urls, **given_credential_options()) as client:
@@ -114,6 +121,7 @@ def keys(
             listed = asked.query(
                 *entries[0],
                 last,
+                group=group,
                 reverse=reverse,
                 r=r,
                 allow_partial=allow_partial,
@@ -121,7 +129,11 @@ def keys(
             )
         else:
             listed = asked.list_keys(
-                prefix=prefix, reverse=reverse, timeout_s=timeout_s, allow_partial=allow_partial
+                prefix=prefix,
+                group=group,
+                reverse=reverse,
+                timeout_s=timeout_s,
+                allow_partial=allow_partial,
             )
         _print_names(listed, as_json=as_json)
 
@@ -250,6 +262,7 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
 @with_node_options
 @options.bucket_type
 @options.prefix
+@_group
 @_allow_partial
 @options.timeout_option(LISTING_S)
 @options.as_json
@@ -258,6 +271,7 @@ def count(
     urls: list[str],
     bucket_type: str,
     prefix: str | None,
+    group: str | None,
     allow_partial: bool,
     timeout_s: float,
     as_json: bool,
@@ -265,14 +279,16 @@ def count(
 ) -> None:
     """Count the keys in a bucket.
 
-    Without --prefix, this scans the whole bucket. With --prefix, it reads the matching keys, and
-    also prints the size of their names and values. That size is not disk usage: it excludes
+    This scans the whole bucket, or one --group. With --prefix instead, it reads the matching keys,
+    and also prints the size of their names and values. That size is not disk usage: it excludes
     replicas, metadata and compression.
     """
     with SyncClient(urls, **given_credential_options()) as client:
         counted = client.bucket(name, bucket_type=bucket_type)
-        if prefix is None:
-            total = counted.count_keys(timeout_s=timeout_s, allow_partial=allow_partial)
+        if prefix is None or group is not None:
+            total = counted.count_keys(
+                prefix=prefix, group=group, timeout_s=timeout_s, allow_partial=allow_partial
+            )
             document: JsonObject = {"keys": total}
             text = str(total)
         else:

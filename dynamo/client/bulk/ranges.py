@@ -9,12 +9,12 @@ from msgspec.json import Decoder
 from dynamo.client.answers import expect_status
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.codecs import T
-from dynamo.client.errors import BadAnswer
+from dynamo.client.errors import BadAnswer, unconfirmed_absence
 from dynamo.client.indexes import fetch_most_complete_page
 from dynamo.client.misses import unconfirmed_miss_error
 from dynamo.client.options import GetOptions, ReadOptions, options_declared_by, query_parameters_of
 from dynamo.client.paths import Name, Option, bucket_path
-from dynamo.client.requests import ClientRequest
+from dynamo.client.requests import ClientRequest, KeyScope
 from dynamo.client.usage_warnings import warn_of_partial
 from dynamo.client.values import Found
 from dynamo.core.bulk.bulk import KEYS_MAX, BulkResult, KeyItem, from_json
@@ -35,14 +35,17 @@ class RangeCall(Generic[T]):
         selection: the query parameters that select the keys and their order.
         decode: turns the result of a key that was read into the caller's result.
         read: reads a single key.
+        needs_primary: whether to fail if only a group's stand-ins respond, instead of warning.
     """
 
     requests: BucketRequestSender
     selection: list[Option]
+    scope: KeyScope
     options: ReadOptions
     allow_partial: bool
     decode: Callable[[BulkResult], Found[T]]
     read: Callable[[Name, GetOptions], Awaitable[Found[T]]]
+    needs_primary: bool = False
 
     async def entries(self, limit: int | None) -> AsyncIterator[tuple[str, Found[T]]]:
         """Yield the first `limit` keys, or all, with their results."""
@@ -64,6 +67,8 @@ class RangeCall(Generic[T]):
                 is_partial=lambda page: page.partial,
                 allow_partial=self.allow_partial,
             )
+            if page.partial and self.needs_primary:
+                raise unconfirmed_absence("all keys of the group")
             if page.partial:
                 warn_of_partial("range")
             for result in page.results:
@@ -78,7 +83,7 @@ class RangeCall(Generic[T]):
 
     async def _fetch(self, parameters: list[Option], timeout_s: float | None) -> RangeResponseBody:
         path = f"{bucket_path(self.requests.bucket)}/bulk/range"
-        request = ClientRequest(method="GET", path=path, options=parameters)
+        request = ClientRequest(method="GET", path=path, options=parameters, scope=self.scope)
         answer = await self.requests.client_parts.exchange(request, timeout_s)
         expect_status(answer, 200, read=True)
         try:

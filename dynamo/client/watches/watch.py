@@ -12,7 +12,7 @@ from typing import Final
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.errors import Lost, NoAnswer, RateLimited, Unreachable
 from dynamo.client.paths import Name, Option, bucket_path, name_bytes
-from dynamo.client.requests import ClientRequest
+from dynamo.client.requests import ClientRequest, scope_of
 from dynamo.client.values import Found
 from dynamo.client.watches.reported import NeededRead, ReportedStates
 from dynamo.client.watches.status import WatchStatus
@@ -72,7 +72,9 @@ class ReconnectingWatch:
             )
         options = selection or [("key", key) for key in self._given_names]
         path = f"{bucket_path(requests.bucket)}/watch"
-        self._request = ClientRequest(method="GET", path=path, options=options)
+        ends = self._given_names or (bounds.get("start"), bounds.get("end"))
+        scope = scope_of(requests.bucket, bounds.get("group"), bounds.get("prefix"), *ends)
+        self._request = ClientRequest(method="GET", path=path, options=options, scope=scope)
         self._connections = requests.client_parts.connections
         self._timeout_s = requests.client_parts.timeout_s
         self._get = get

@@ -230,6 +230,8 @@ export interface PrefixSize {
 
 export interface MeasurePrefixOptions extends Pick<FetchOptions, "timeoutS" | "allowPartial"> {
   onProgress?: (size: PrefixSize) => void;
+  /** Called once if `allowPartial` takes effect. */
+  onPartial?: () => void;
 }
 
 export interface PrefixDeletion {
@@ -246,6 +248,8 @@ export interface DeletePrefixOptions extends Pick<FetchOptions, "timeoutS"> {
 }
 
 export interface RangeOptions<T> extends GetOptions<T> {
+  /** Only the keys of this group. A prefix or bounds within one group imply it. */
+  group?: Key;
   prefix?: Key;
   /** The lowest key or term, inclusive, also with `reverse`. A number needs an `_int` index. */
   start?: Key | Term;
@@ -255,7 +259,7 @@ export interface RangeOptions<T> extends GetOptions<T> {
   index?: string;
   reverse?: boolean;
   limit?: number;
-  /** Called once if `allowPartial` takes effect. */
+  /** Called once if `allowPartial` takes effect, or if only a group's stand-ins respond. */
   onPartial?: () => void;
 }
 
@@ -272,6 +276,8 @@ export interface WatchStatus {
 }
 
 export interface WatchOptions<T> {
+  /** Only the keys of this group. A prefix or bounds within one group imply it. */
+  group?: Key;
   prefix?: Key;
   /** The lowest key, inclusive. `prefix`, `start` and `end` can be combined. */
   start?: Key;

@@ -5,6 +5,7 @@ from unittest.mock import ANY
 from tests.conformance.clients.steps import (
     CONTEXT,
     FAR_KEY,
+    FAR_PREFIX,
     Between,
     Having,
     LoseNextResponse,
@@ -21,6 +22,7 @@ from tests.conformance.clients.steps import (
 
 BUCKET_TYPES = {
     "consistent": {"consistent": True},
+    "grouped": {"group_separator": ":"},
     "latest": {"allow_mult": False},
     **{f"app-{kind}s": {"datatype": kind} for kind in ("counter", "set", "map", "hll")},
 }
@@ -313,6 +315,24 @@ SCENARIOS = {
         endpoints=("n3",),
         is_partitioned=True,
     ),
+    "range of a group succeeds without a primary": Scenario(
+        [
+            call("range", group=FAR_KEY).gives([]),
+            call("put", FAR_KEY, 1),
+            call("range", group=FAR_KEY).gives([[FAR_KEY, found(1, reached_primary=False)]]),
+        ],
+        bucket_type="grouped",
+        is_partitioned=True,
+    ),
+    "prefix in a group is neither measured nor deleted without a primary": Scenario(
+        [
+            call("measure_prefix", FAR_PREFIX).fails("quorum-not-met"),
+            call("delete_prefix", FAR_PREFIX).fails("quorum-not-met"),
+            call("measure_prefix", FAR_PREFIX, allow_partial=True).gives(Having({"keys": 0})),
+        ],
+        bucket_type="grouped",
+        is_partitioned=True,
+    ),
     # -- retries ---------------------------------------------------------------------------------
     "write is one request": Scenario(
         [
@@ -509,8 +529,21 @@ SCENARIOS = {
             ],
             bucket_type=bucket_type,
         )
-        for bucket_type in ("default", "consistent")
+        for bucket_type in ("default", "consistent", "grouped")
     },
+    "group selects the keys of a range and of a watch": Scenario(
+        [
+            call("put_many", [["a", 1], ["a:1", 2], ["a1", 3], ["ab:1", 4]]),
+            call("put", "b:1", 5, indexes={"team_bin": "red"}),
+            call("put", "c:1", 6, indexes={"team_bin": "red"}),
+            call("range", group="a").gives([["a", found(1)], ["a:1", found(2)]]),
+            call("range", group="c", index="team_bin", prefix="r").gives([["c:1", found(6)]]),
+            call("range", group="a:").fails("bad-request"),
+            call("watch", group="ab").gives(["ab:1", found(4)]),
+        ],
+        bucket_type="grouped",
+    ),
+    "group needs a grouped bucket type": Scenario([call("range", group="a").fails("bad-request")]),
     "prefix of data types is measured and deleted": Scenario(
         [
             call("set.add", "a:1", ["x"]).gives(ANY),

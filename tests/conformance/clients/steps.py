@@ -5,6 +5,9 @@ from dataclasses import dataclass, field, replace
 FAR_KEY = {"$": "far key"}
 """Stands for a key whose primaries are n3, n4 and n5."""
 
+FAR_PREFIX = {"$": "far prefix"}
+"""Stands for `FAR_KEY` and a colon, which in a grouped bucket has the same primaries."""
+
 CONTEXT = {"$": "context"}
 """Stands for the context of the last call that was `remembered`."""
 

@@ -15,6 +15,7 @@ from tests.conformance.clients.scenarios import BUCKET_TYPES, SCENARIOS
 from tests.conformance.clients.steps import (
     CONTEXT,
     FAR_KEY,
+    FAR_PREFIX,
     Call,
     Having,
     LoseNextResponse,
@@ -107,6 +108,8 @@ class Run:
         """Replace the placeholders in a step."""
         if data is FAR_KEY:
             return self._far_key
+        if data is FAR_PREFIX:
+            return f"{self._far_key}:"
         if data is CONTEXT:
             return {**CONTEXT, "content": self._context}
         if isinstance(data, dict):

@@ -75,6 +75,7 @@ export const WRITE_ATTRIBUTES = { ttlS: "number", indexes: INDEXES };
 /** @type {Table<api.RangeOptions<any>>} */
 export const RANGE = {
   ...GET,
+  group: NAME,
   prefix: NAME,
   start: BOUND,
   end: BOUND,
@@ -88,6 +89,7 @@ export const MEASURE_PREFIX = {
   timeoutS: "number",
   onProgress: "function",
   allowPartial: "boolean",
+  onPartial: "function",
 };
 /** @type {Table<api.DeletePrefixOptions>} */
 export const DELETE_PREFIX = {
@@ -97,6 +99,7 @@ export const DELETE_PREFIX = {
 };
 /** @type {Table<api.WatchOptions<any>>} */
 export const WATCH = {
+  group: NAME,
   prefix: NAME,
   start: NAME,
   end: NAME,

@@ -16,7 +16,13 @@ const UNDECODED = { keepsSummaries: true, merge: () => null };
 
 function scanPrefix(bucket, prefix, { timeoutS = SCAN_TIMEOUT_S, ...options }) {
   escapeName(prefix); // throws unless it is a name, since a range without one has all keys
-  return rangeOf(bucket, { ...options, ...UNDECODED, prefix, timeoutS });
+  const onPartial = options.allowPartial ? options.onPartial : rejectStandIns;
+  return rangeOf(bucket, { ...options, ...UNDECODED, prefix, timeoutS, onPartial });
+}
+
+function rejectStandIns() {
+  const message = "no primary of the group is reachable, so it may have other keys";
+  throw new DynamoError("quorum-not-met", message);
 }
 
 export async function measurePrefix(bucket, prefix, options) {

@@ -1,7 +1,7 @@
 // `range`: iterates over keys in order with their values, one page after the other.
 
 import { termText } from "./entries.js";
-import { check, DynamoError } from "./errors.js";
+import { check } from "./errors.js";
 import { foundOf } from "./found.js";
 import { getKey, withMembers } from "./keys.js";
 import { keyOf } from "./names.js";
@@ -15,11 +15,13 @@ const PAGE_RESULTS_MAX = 200;
  */
 export async function* rangeOf(bucket, options) {
   const { merge = bucket.merge, index, allowPartial, timeoutS } = options;
-  let { limit = Infinity, onPartial } = options;
+  // Within a group, a page can be partial although the caller has not asked for that.
+  let { limit = Infinity, onPartial = allowPartial ? undefined : warnOfStandIns } = options;
   check(limit >= 0 && Math.floor(limit) === limit, "limit must be a whole number");
   const query = {
     ...readQuery(options),
     index,
+    group: options.group,
     prefix: options.prefix,
     start: boundOf(options.start, index),
     end: boundOf(options.end, index),
@@ -28,8 +30,6 @@ export async function* rangeOf(bucket, options) {
   };
 
   function reportPartial() {
-    const message = "some keys could be missing; pass allowPartial to accept that";
-    if (!allowPartial) throw new DynamoError("quorum-not-met", message);
     onPartial?.();
     onPartial = undefined;
   }
@@ -63,6 +63,10 @@ export async function* rangeOf(bucket, options) {
     continuation = page.continuation;
     if (!continuation) return;
   }
+}
+
+function warnOfStandIns() {
+  console.warn("dynamo: only stand-ins responded, so a range may lack keys; pass onPartial");
 }
 
 function boundOf(bound, index) {

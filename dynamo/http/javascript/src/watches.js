@@ -19,13 +19,13 @@ const UNREAD_CHARS_MAX = 2 ** 24; // beyond this, a watch keeps only the names o
  * @returns {AsyncGenerator<any, void>}
  */
 export async function* watchKeys(bucket, options) {
-  const { prefix, start, end, keys, signal, merge = bucket.merge } = options;
-  const isValid = (prefix ?? start ?? end) === undefined ? keys?.length : !keys;
+  const { group, prefix, start, end, keys, signal, merge = bucket.merge } = options;
+  const isValid = (group ?? prefix ?? start ?? end) === undefined ? keys?.length : !keys;
   check(isValid, "watch needs either a prefix or an array of keys, or a range with start or end");
   keys?.forEach(segment);
   const watch = new Watch(
     bucket,
-    withQuery(`${bucket.path}/watch`, { key: keys, prefix, start, end }),
+    withQuery(`${bucket.path}/watch`, { key: keys, group, prefix, start, end }),
     options,
   );
   for await (const [key, state] of watch.states(signal)) yield [key, foundOf(state, merge)];

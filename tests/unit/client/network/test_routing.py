@@ -17,6 +17,13 @@ from tests.support.processes import eventually
 from tests.unit.client.scripted import hangs_up, is_silent, node, says
 
 KEYS = [b"k%d" % number for number in range(16)]
+QUERY_RESPONSES = {
+    "count": '{"count":0}',
+    "index": '{"keys":[]}',
+    "keys": '{"keys":[]}',
+    "bulk": '{"failed":0,"results":[]}',
+    "watch": '{"key":"k","values":[{"value":"v"}]}',
+}
 
 
 class Cluster:
@@ -27,6 +34,7 @@ class Cluster:
         self.epoch = 1
         self.replicas = ["ab", "bc", "ca", "ac"]
         self.advertised = {}
+        self.separators = {}
         self.instead = {}  # by node or path
         self.fetches = 0
         self.asked = []
@@ -41,8 +49,13 @@ class Cluster:
             return await instead(request)
         if is_fetch:
             table = {"node": name, "epoch": self.epoch, "moving": 0, "members": self.advertised}
+            if self.separators:
+                table["group_separators"] = self.separators
             return web.json_response({**table, "replicas": [*map(list, self.replicas)]})
         self.asked.append(name)
+        resource = request.path.partition("/buckets/b/")[2].partition("/")[0]
+        if self.separators and request.method == "GET" and resource in QUERY_RESPONSES:
+            return web.Response(text=QUERY_RESPONSES[resource] + "\n")
         is_old = int(request.headers.get("X-Dynamo-Epoch", self.epoch)) < self.epoch
         headers = {"X-Dynamo-Epoch": str(self.epoch)} if is_old else {}
         return web.Response(status=204, headers=headers)
@@ -160,3 +173,52 @@ async def test_failing_primary_is_avoided_after_one_failed_write(cluster):
 def test_all_members_requires_direct_routing():
     with pytest.raises(ConfigError):
         Client(["http://127.0.0.1:14000"], all_members=True, direct=False)
+
+
+async def test_requests_within_a_group_go_to_its_first_primary(cluster, monkeypatch):
+    """The type is created after the client has fetched the placement, with the same epoch."""
+    monkeypatch.setattr(routing, "FETCH_PAUSE_S", 0)
+    async with Client(cluster.urls()) as client:
+        await cluster.until_direct(client)
+        cluster.separators = {"r%C3%B6%C3%B6ms": "%7C"}
+        rooms = client.bucket("b", bucket_type="rööms")
+
+        async def reach_first_primaries():
+            cluster.asked, expected = [], []
+            for group in map(bytes.decode, KEYS):
+                await rooms.put(f"{group}|1|2", b"v")
+                await rooms.put(group, b"v")
+                await rooms.count_keys(group=group)
+                await rooms.query_page("age_int", 1, group=group)
+                await rooms.query_page("$key", f"{group}|1", f"{group}|2")
+                await anext(rooms.range(start=f"{group}|1", end=f"{group}|2"), None)
+                await anext(rooms.list_keys(prefix=f"{group}|"), None)
+                await anext(changes := rooms.watch(group=group))
+                await changes.aclose()
+                expected += cluster.replicas[Ring(4).partition_of_group(group.encode())][0] * 8
+            return cluster.asked == expected
+
+        await eventually(reach_first_primaries, within_s=10, what="groups are routed")
+
+
+async def test_client_that_only_queries_learns_and_refreshes_the_placement(cluster, monkeypatch):
+    monkeypatch.setattr(routing, "FETCH_PAUSE_S", 0)
+    monkeypatch.setattr(routing, "QUERY_REFRESH_S", 0.1)
+    cluster.separators = {"rooms": ":"}
+    async with Client(cluster.urls()) as client:
+
+        async def receivers(prefix="ann:"):
+            cluster.asked = []
+            for _ in range(3):
+                await client.bucket("b", bucket_type="rooms").count_keys(prefix=prefix)
+            return set(cluster.asked)
+
+        for first in "ab":
+            cluster.epoch += 1
+            cluster.replicas = [f"{first}c"] * 4
+
+            async def is_routed(first=first):
+                return await receivers() == {first}
+
+            await eventually(is_routed, within_s=10, what=f"counts go to {first}")
+        assert await receivers(prefix="ann") == set("abc"), "this prefix spans several groups"
