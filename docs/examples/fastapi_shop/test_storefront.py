@@ -56,10 +56,10 @@ async def attempt(request):
 async def assert_books_balance(shop):
     """Ann has either bought and paid for her tea in one order, or still has it in her cart."""
     sold = 0
-    for order_id in ("o1", "o2", "o3"):
-        order = await shop.orders.get(order_id)
+    for key in ("ann:o1", "ann:o2", "ann:o3"):
+        order = await shop.orders.get(key)
         units = 1 if order and order.status == "paid" else 0
-        assert await shop.payments.charged_cents(order_id) == units * PRICES_CENTS["tea"]
+        assert await shop.payments.charged_cents(key) == units * PRICES_CENTS["tea"]
         sold += units
     assert sold <= 1, "Ann paid for the same item twice"
     assert await shop.inventory.get("tea") == Stock(available=INITIAL_STOCK - sold)
@@ -101,17 +101,18 @@ async def test_session_has_a_ttl_and_ends_at_logout(dynamo_simulation, east, bro
     assert (await browser.get("/cart", headers={"Cookie": f"session={token}"})).status_code == 401
 
 
-async def test_partition_leaves_carts_writable_and_orders_partial(dynamo_simulation, west, browser):
-    """A server lists only the orders that have a majority of their replicas on its side."""
+async def test_partition_leaves_carts_writable_and_orders_on_one_side(
+    dynamo_simulation, east, west, browser
+):
+    """Ann's orders share their replicas, so the side with their majority lists all of them."""
     for number in range(8):
         await browser.post("/cart/tea")
         await browser.put(f"/orders/o{number}", json=VISA)
     async with dynamo_simulation.split("n1,n2", "n3,n4,n5"):
         jam = (await browser.post("/cart/jam")).json()
         rice = await west.carts.add("ann", "rice")
-        page = (await browser.get("/orders")).json()
-    assert page["partial"]
-    assert 0 < len(page["orders"]) < 8
+        pages = [await attempt(shop.orders.list_for("ann")) for shop in (east, west)]
+    assert [len(page.orders) for page in pages if page] == [8]
     await dynamo_simulation.recover()
     assert (await browser.get("/cart")).json() == {**jam, rice: "rice"}
 
@@ -155,14 +156,14 @@ async def test_recovery_can_overtake_a_slow_checkout(dynamo_simulation, east, we
 @pytest.mark.filterwarnings("ignore::dynamo.PartialResultWarning")
 async def test_recovery_skips_unreachable_data(dynamo_simulation, west):
     """During a partition, a server still abandons every interrupted order that it can reach."""
-    claims = west.client.bucket("claimed-items", bucket_type="shop-consistent")
+    claims = west.client.bucket("claimed-items", bucket_type="shop-customers")
     order_ids = [f"o{number}" for number in range(8)]
     for order_id in order_ids:
         order = Order(id=order_id, customer=order_id, items={}, placed_at_s=0)
         await west.checkout.create_order(order)
     async with dynamo_simulation.split("n1,n2", "n3,n4,n5"):
         await west.checkout.recover()
-        orders = [await attempt(west.orders.get(order_id)) for order_id in order_ids]
+        orders = [await attempt(west.orders.get(f"{name}:{name}")) for name in order_ids]
         reachable = [
             order for order in orders if order and await attempt(claims.get(order.customer))
         ]
@@ -186,7 +187,7 @@ async def test_late_payment_of_a_cancelled_order_is_rejected(dynamo_simulation, 
     """The payment arrives after its order has finished."""
     await east.carts.add("ann", "tea")
     await east.checkout.place_order("o1", "ann", "declined")
-    assert not await east.payments.charge("o1", "visa", PRICES_CENTS["tea"])
+    assert not await east.payments.charge("ann:o1", "visa", PRICES_CENTS["tea"])
     await assert_books_balance(east)
 
 
@@ -246,7 +247,7 @@ async def test_checkout_recovers_from_a_crash(dynamo_simulation, east, west, car
     result = await dynamo_simulation.under_faults(check_out())
     await west.checkout.recover(older_than_s=0)
     await assert_books_balance(west)
-    stored = await west.orders.get("o1")
+    stored = await west.orders.get("ann:o1")
     if isinstance(result, Order):
         assert stored.items == result.items
         assert result.status in ("pending", stored.status)

@@ -103,11 +103,9 @@ async def remove_item(shop: CurrentShop, customer: Customer, item_id: Name) -> N
 async def place_order(shop: CurrentShop, customer: Customer, order_id: Name, card: Card) -> Order:
     """Buy the items in the cart. The caller chooses the ID, so a double click buys them once."""
     placed = await shop.checkout.place_order(order_id, customer, card)
-    order = placed or await shop.orders.get(order_id)
+    order = placed or await shop.orders.get(f"{customer}:{order_id}")
     if order is None:
         raise HTTPException(409, "the cart is empty")
-    if order.customer != customer:
-        raise HTTPException(409, "this order ID is taken")
     return order
 
 

@@ -62,10 +62,10 @@ class Checkout:
         order = await self.create_order(draft) if cart.items else None
         if order and order.status == "pending":
             # The order exists now, so a failure must not tell the customer that it does not.
-            with _leave_to_recovery(f"order {order_id}"):
+            with _leave_to_recovery(f"order {order.key}"):
                 total_cents = sum(PRICES_CENTS[product] for product in order.items.values())
-                if await self.payments.charge(order_id, card, total_cents):
-                    order = await self.orders.mark_paid(order_id)
+                if await self.payments.charge(order.key, card, total_cents):
+                    order = await self.orders.mark_paid(order.key)
                 else:
                     order = await self._cancel(order, "declined")
                 await self._finish(order)
@@ -73,7 +73,6 @@ class Checkout:
 
     async def create_order(self, order: Order) -> Order | None:
         """Store an order as pending or rejected, or return None if its ID is taken."""
-        indexes = {"customer_bin": order.customer}
 
         def create(
             existing: Order | None, claims: Claims | None, *stocks: Stock | None
@@ -87,9 +86,9 @@ class Checkout:
             elif any(stock.available < 0 for stock in left):
                 status = "sold out"
             else:
-                pending = Write(order, indexes={**indexes, "saga_bin": "unfinished"})
+                pending = Write(order, indexes={"saga_bin": "unfinished"})
                 return [pending, claims.union(order.items), *left]
-            rejected = Write(order.model_copy(update={"status": status}), indexes=indexes)
+            rejected = order.model_copy(update={"status": status})
             return [rejected, None, *stocks]
 
         values = await self.client.update(self._keys_of(order), create)
@@ -98,9 +97,9 @@ class Checkout:
     async def recover(self, older_than_s: float = ABANDON_AFTER_S) -> None:
         """Finish every interrupted checkout whose data is reachable."""
         with _leave_to_recovery("the order index"):
-            for order_id in sorted(await self.orders.list_unfinished()):
-                with _leave_to_recovery(f"order {order_id}"):
-                    order = await self.orders.get(order_id)
+            for key in sorted(await self.orders.list_unfinished()):
+                with _leave_to_recovery(f"order {key}"):
+                    order = await self.orders.get(key)
                     if order and time.time() - order.placed_at_s >= older_than_s:
                         await self._finish(await self._cancel(order, "abandoned"))
 
@@ -123,10 +122,10 @@ class Checkout:
         if order.status == "paid":
             await self.carts.remove(order.customer, order.items)
         else:
-            await self.payments.void(order.id)
+            await self.payments.void(order.key)
         await self.orders.mark_finished(order)
 
     def _keys_of(self, order: Order) -> list[tuple[BucketClient[Any], str]]:
-        claims = self.client.bucket("claimed-items", bucket_type="shop-consistent", codec=Claims)
+        claims = self.client.bucket("claimed-items", bucket_type="shop-customers", codec=Claims)
         stock = [(self.inventory.bucket, product) for product in order.quantities]
-        return [(self.orders.bucket, order.id), (claims, order.customer), *stock]
+        return [(self.orders.bucket, order.key), (claims, order.customer), *stock]

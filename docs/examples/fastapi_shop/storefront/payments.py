@@ -1,4 +1,4 @@
-"""An imitation of a payment provider, which uses the order ID as its idempotency key."""
+"""An imitation of a payment provider, which uses the order's key as its idempotency key."""
 
 import asyncio
 
@@ -11,22 +11,22 @@ class Payments:
     def __init__(self, client: Client) -> None:
         self._charges = client.bucket("charges", bucket_type="shop-consistent", codec=JSON)
 
-    async def charge(self, order_id: str, card: str, cents: int) -> bool:
+    async def charge(self, order_key: str, card: str, cents: int) -> bool:
         """Take a payment, and return whether it was accepted."""
         if card == "declined":
             return False
         try:
-            await self._charges.put(order_id, cents, if_none_match=True)
+            await self._charges.put(order_key, cents, if_none_match=True)
         except ConditionFailed:
             return False
         if card == "slow":
             await asyncio.sleep(20)
         return True
 
-    async def void(self, order_id: str) -> None:
+    async def void(self, order_key: str) -> None:
         """Refund an order's payment, or block it if it has not arrived yet."""
-        await self._charges.update(order_id, lambda _: 0)
+        await self._charges.update(order_key, lambda _: 0)
 
-    async def charged_cents(self, order_id: str) -> int:
+    async def charged_cents(self, order_key: str) -> int:
         """Return what the customer has paid for an order."""
-        return (await self._charges.get(order_id)).value or 0
+        return (await self._charges.get(order_key)).value or 0

@@ -8,9 +8,11 @@ from storefront.inventory import Inventory
 from storefront.orders import Orders
 from storefront.payments import Payments
 
-BUCKET_TYPES: dict[str, dict[str, int | bool]] = {
-    # Usernames, stock and orders cannot be merged, so each request needs a majority of replicas.
+BUCKET_TYPES: dict[str, dict[str, int | bool | str]] = {
+    # Usernames and stock cannot be merged, so each request needs a majority of replicas.
     "shop-consistent": {"consistent": True},
+    # Nor can orders. Those of one customer form a group, so they share the same three replicas.
+    "shop-customers": {"consistent": True, "group_separator": ":"},
     # Any two nodes can accept a write to a cart. Concurrent versions are kept as siblings.
     "shop-sloppy": {},
     # All five nodes store every session, so customers stay logged in during a partition.
