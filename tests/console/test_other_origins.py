@@ -39,6 +39,7 @@ async def test_examples_run_only_from_allowed_origin(browser, tmp_path):
     ):
         await client.ensure_bucket_type("sets", {"datatype": "set"})
         await client.ensure_bucket_type("sales", {"consistent": True})
+        await client.ensure_bucket_type("rooms", {"group_separator": "/"})
         code = "".join(text for language, text in blocks if language == "js")
         code = re.sub(r"http://127\.0\.0\.1:\d+", one.urls[0], code)
         page.on("console", lambda event: event.type == "log" and printed.put_nowait(event.text))

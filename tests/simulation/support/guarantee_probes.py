@@ -17,7 +17,6 @@ import aiohttp
 from chaos.simulation.front_ends import REDIS_PORT, url
 from chaos.simulation.world import World
 from dynamo.core.ids import Key
-from tests.simulation.support.copies import primaries
 from tests.support.redis_client import Error, RespClient
 
 BUCKET_TYPES = {
@@ -25,6 +24,9 @@ BUCKET_TYPES = {
     "consistent": {"consistent": True},
     "cache": {"last_write_wins": True, "dvv_enabled": False},
     "counters": {"datatype": "counter"},
+    "grouped-sloppy": {"group_separator": ":"},
+    "grouped-strict": {"group_separator": ":", "sloppy_quorum": False},
+    "grouped-consistent": {"group_separator": ":", "consistent": True},
 }
 ORDERED, MERGING = 0, 4
 MERGING_PROPERTIES = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1, "independent_keys": True}
@@ -79,7 +81,7 @@ class Trial:
             assert number < 2000, "no key has the primaries that the column describes"
             name = f"{self.name}-{number}"
             key = Key(bucket_type.encode(), bucket.encode(), name.encode())
-            if self.fits(primaries(node, key)):
+            if self.fits(list(node.view.primaries(node.view.generations.encode_key(key)))):
                 yield name
 
     async def request(self, node, method, path, **options):
@@ -165,6 +167,26 @@ class PartialListingKey(HttpKey):
 class RangeKey(HttpKey):
     async def list(self, node):
         _, body = await self.trial.request(node, "GET", f"{self.bucket}/bulk/range")
+        return {entry["key"] for entry in body["results"]}, body.get("partial", False)
+
+
+class GroupKey(HttpKey):
+    """Two keys of one group, in the grouped variant of a bucket type."""
+
+    def __init__(self, trial, bucket_type):
+        super().__init__(trial, f"grouped-{bucket_type}")
+        self.group = self.name
+        self.name, self.second_name = f"{self.group}:1", f"{self.group}:2"
+        self.path = f"{self.bucket}/keys/{self.name}/versions"
+
+    async def list(self, node):
+        return await super().list(node, f"&group={self.group}")
+
+
+class GroupRangeKey(GroupKey):
+    async def list(self, node):
+        path = f"{self.bucket}/bulk/range?prefix={self.group}:"
+        _, body = await self.trial.request(node, "GET", path)
         return {entry["key"] for entry in body["results"]}, body.get("partial", False)
 
 
@@ -313,7 +335,7 @@ async def list_keys(trial, key):
         names, is_partial = await key.list(trial.near)
     except RejectedError:
         return FAILS
-    return "Partial" if is_partial else {(key.name,): "Current"}[tuple(names)]
+    return "Partial" if is_partial else {(key.name,): "Current", (): "Stale"}[tuple(names)]
 
 
 async def flush(trial, key):
@@ -393,6 +415,9 @@ PROBES = {
     **_http(list_keys, "listing", *_BUCKETS),
     **_http(list_keys, "range", *_BUCKETS, key=RangeKey),
     **_http(list_keys, "listing with `allow_partial`", "sloppy", key=PartialListingKey),
+    **_http(list_keys, "group listing", *_BUCKETS, key=GroupKey),
+    **_http(list_keys, "group range", *_BUCKETS, key=GroupRangeKey),
+    **_http(transact, "transaction within a group", "consistent", key=GroupKey),
     **_http(flush, "flush", *_BUCKETS),
     **_redis(read, "get", "ordered", "merging"),
     **_redis(write, "set", "ordered", "merging"),
