@@ -248,6 +248,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         prefix: Name | None = None,
         start: Name | None = None,
         end: Name | None = None,
+        group: Name | None = None,
         on_status: Callable[[WatchStatus], None] | None = None,
         allow_partial: bool = False,
     ) -> Iterator[tuple[Any, Found[T]]]:
@@ -256,6 +257,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
             prefix=prefix,
             start=start,
             end=end,
+            group=group,
             on_status=on_status,
             allow_partial=allow_partial,
         )

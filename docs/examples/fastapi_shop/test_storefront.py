@@ -147,7 +147,7 @@ async def test_recovery_can_overtake_a_slow_checkout(dynamo_simulation, east, we
     checkout = asyncio.create_task(east.checkout.place_order("o1", "ann", "slow"))
     await asyncio.sleep(5)
     await west.checkout.recover()  # too early to give up on the order
-    assert await west.payments.charged_cents("o1") == PRICES_CENTS["tea"]
+    assert await west.payments.charged_cents("ann:o1") == PRICES_CENTS["tea"]
     await west.checkout.recover(older_than_s=0)
     assert (await checkout).status == "abandoned"
     await assert_books_balance(west)

@@ -17,6 +17,7 @@ import aiohttp
 from chaos.simulation.front_ends import REDIS_PORT, url
 from chaos.simulation.world import World
 from dynamo.core.ids import Key
+from tests.simulation.support.copies import primaries
 from tests.support.redis_client import Error, RespClient
 
 BUCKET_TYPES = {
@@ -24,7 +25,7 @@ BUCKET_TYPES = {
     "consistent": {"consistent": True},
     "cache": {"last_write_wins": True, "dvv_enabled": False},
     "counters": {"datatype": "counter"},
-    "grouped-sloppy": {"group_separator": ":"},
+    "grouped-default": {"group_separator": ":"},
     "grouped-strict": {"group_separator": ":", "sloppy_quorum": False},
     "grouped-consistent": {"group_separator": ":", "consistent": True},
 }
@@ -81,7 +82,7 @@ class Trial:
             assert number < 2000, "no key has the primaries that the column describes"
             name = f"{self.name}-{number}"
             key = Key(bucket_type.encode(), bucket.encode(), name.encode())
-            if self.fits(list(node.view.primaries(node.view.generations.encode_key(key)))):
+            if self.fits(primaries(node, key)):
                 yield name
 
     async def request(self, node, method, path, **options):

@@ -14,6 +14,7 @@ from dynamo import (
     Unreachable,
 )
 from dynamo.client.bulk import prefixes
+from dynamo.core.cluster.routing_table import decode_routing_table
 from dynamo.errors import BadRequest
 from tests.support.http_client import serving
 from tests.unit.http.nodes import running
@@ -118,3 +119,9 @@ async def test_delete_refuses_an_empty_prefix(client, prefix):
     with pytest.raises(BadRequest):
         await bucket.delete_prefix(prefix)
     assert await remaining(bucket) == KEYS
+
+
+async def test_routing_table_lists_the_separators_of_grouped_types(client):
+    await client.ensure_bucket_type("rööms", {"group_separator": '"'})
+    table = decode_routing_table(await client.placement())
+    assert table.separators == {"rööms".encode(): b'"'}
