@@ -55,7 +55,7 @@ async def test_examples_run_only_from_allowed_origin(browser, tmp_path):
         shown = "".join(text for language, text in blocks if language == "text")
         for line in [*shown.splitlines(), "hello"]:
             assert await printed.get() == line
-        messages = client.bucket("messages", codec=JSON)
+        messages = client.bucket("messages", bucket_type="rooms", codec=JSON)
         await messages.put("lobby/1", {"1": "older than the watched range"})
         await messages.put("lobby/9", {"1": "hi"})
         assert await printed.get() == "hi"
