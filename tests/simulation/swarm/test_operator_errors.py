@@ -30,11 +30,20 @@ def test_seeds_cover_every_operator_error_and_strict_reads_after_wipes():
 def describe_failures(seed, plan):
     try:
         return "\n".join(map(str, run_plan(seed, plan).violations))
-    except AssertionError as error:
-        return str(error)
-    except TimeoutError as error:
+    except (AssertionError, ExceptionGroup) as error:
+        return describe_error(error)
+
+
+def describe_error(error):
+    """The runner's task groups wrap an error that a part raises."""
+    if isinstance(error, ExceptionGroup):
+        return "\n".join(map(describe_error, error.exceptions))
+    if isinstance(error, TimeoutError):
         *_, caller, _until = traceback.extract_tb(error.__traceback__)
         return f"timeout in {caller.name}"
+    if isinstance(error, AssertionError):
+        return str(error)
+    raise error
 
 
 @pytest.mark.thorough
