@@ -33,11 +33,6 @@ _allow_partial = click.option(
     is_flag=True,
     help="If the result could be incomplete, print it with a warning instead of failing.",
 )
-_group = click.option(
-    "--group",
-    metavar="NAME",
-    help="Include only the keys of this group. The bucket type must have a group_separator.",
-)
 _name = click.argument("name", metavar="BUCKET", callback=check_bucket_argument)
 
 
@@ -53,7 +48,7 @@ _name = click.argument("name", metavar="BUCKET", callback=check_bucket_argument)
 @with_node_options
 @options.bucket_type
 @options.prefix
-@_group
+@options.group
 @options.index_option("List only keys that have this secondary index entry.")
 @click.option(
     "--to",
@@ -262,7 +257,7 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
 @with_node_options
 @options.bucket_type
 @options.prefix
-@_group
+@options.group
 @_allow_partial
 @options.timeout_option(LISTING_S)
 @options.as_json

@@ -106,6 +106,11 @@ bucket_type = click.option(
     metavar="TYPE",
     help="Bucket type.",
 )
+group = click.option(
+    "--group",
+    metavar="NAME",
+    help="Include only the keys of this group. The bucket type must have a group_separator.",
+)
 prefix = click.option(
     "--prefix", metavar="TEXT", help="Include only keys that start with this prefix."
 )

@@ -52,6 +52,7 @@ _DENIED_ADVICE: Final = (
 @click.argument("bucket", callback=check_bucket_argument)
 @click.argument("keys", nargs=-1, metavar="[KEY]...")
 @options.prefix
+@options.group
 @click.option("--start", metavar="KEY", help="Include only this key and higher ones.")
 @click.option("--end", metavar="KEY", help="Include only this key and lower ones.")
 @click.option(
@@ -69,6 +70,7 @@ def watch(
     bucket: str,
     keys: tuple[str, ...],
     prefix: str | None,
+    group: str | None,
     start: str | None,
     end: str | None,
     as_json: bool,
@@ -77,17 +79,18 @@ def watch(
     """Print keys as they change.
 
     Prints the current state of each key, and then one line for each new state. Without KEY,
-    watches the whole bucket, or the part that --prefix, --start and --end select, which requires
-    the permission to list its keys. Writes in quick succession can share one line. Values are
-    quoted and escaped, and long ones are shortened.
+    watches the whole bucket, or the part that --prefix, --group, --start and --end select, which
+    requires the permission to list its keys. Writes in quick succession can share one line. Values
+    are quoted and escaped, and long ones are shortened.
 
     Lines that begin with `---` report unreachable nodes, unreadable keys and lost connections. The
     command reconnects automatically, and then prints what has changed in the meantime.
 
     Exits with status 0 on Ctrl-C, or when the program that reads its output exits.
     """
-    if keys and prefix is not None:
-        raise click.UsageError("specify either KEY or --prefix, but not both")
+    if keys and (prefix, group) != (None, None):
+        option = "--prefix" if group is None else "--group"
+        raise click.UsageError(f"specify either KEY or {option}, but not both")
     if keys and (start, end) != (None, None):
         raise click.UsageError("specify either KEY or --start and --end, but not both")
     if len(keys) > KEYS_MAX:
@@ -103,7 +106,7 @@ def watch(
             watched = client.bucket(bucket, bucket_type=bucket_type)
             await _run_while_output_is_read(
                 _print_changes(
-                    watched, keys, prefix, start, end, lines, allow_partial=allow_partial
+                    watched, keys, prefix, group, start, end, lines, allow_partial=allow_partial
                 )
             )
 
@@ -123,6 +126,7 @@ async def _print_changes(
     bucket: BucketClient,
     keys: tuple[str, ...],
     prefix: str | None,
+    group: str | None,
     start: str | None,
     end: str | None,
     lines: ReadableLines | JsonLines,
@@ -133,11 +137,12 @@ async def _print_changes(
         for line in lines.format_status(status):
             click.echo(line)
 
-    if not keys and (prefix, start, end) == (None, None, None):
+    if not keys and (prefix, group, start, end) == (None, None, None, None):
         prefix = ""
     changes = bucket.watch(
         keys,
         prefix=prefix,
+        group=group,
         start=start,
         end=end,
         on_status=print_status,
