@@ -271,6 +271,10 @@ class NotAtomic(BadRequest):
     """The keys cannot be part of one transaction, although each could be used by itself."""
 
 
+class ScriptNeedsKeys(BadRequest):
+    """A script that ran at its one declared key has named another, and so needs a transaction."""
+
+
 class AttemptRejected(BadRequest):
     """An attempt of a retryable write cannot be applied safely.
 

@@ -91,6 +91,7 @@ class MultiKeyRunner:
         join: Join | None = None,
         is_pipeline: bool = False,
         commands: Sequence[int] | None = None,
+        fallback: Callable[[int, DynamoError], Coroutine[Any, Any, _T] | None] | None = None,
     ) -> list[_T | DynamoError]:
         """Run one request for each item of `keys`. Returns the result or the error of each.
 
@@ -109,6 +110,7 @@ class MultiKeyRunner:
             join: groups consecutive updates of a key into one write.
             is_pipeline: the client sent these as separate commands, so one can delay the next.
             commands: identifies the command of each index, if any command has several keys.
+            fallback: may return work to run in place of a failed request, before its key's next.
 
         Raises:
             Overloaded: nothing was begun.
@@ -128,6 +130,7 @@ class MultiKeyRunner:
         run = _MultiKeyRun(
             keys, work, is_read, order, join, timeout_s, grace_start_s, share, client, commands
         )
+        run.fallback = fallback
         if client is not None and commands is not None:
             client.has_command_started = run.has_command_started
         progressed_s = self._clock_s()
@@ -174,6 +177,8 @@ class _MultiKeyRun(Generic[_T]):
 
     A *lane* lists the indexes of one key's unfinished requests.
     """
+
+    fallback: Callable[[int, DynamoError], Coroutine[Any, Any, _T] | None] | None = None
 
     def __init__(
         self,
@@ -255,8 +260,10 @@ class _MultiKeyRun(Generic[_T]):
             except PipelineOrderViolation:
                 count += self._hold_lane(lane)
             except DynamoError as error:
-                # The traceback would keep the key's value in memory.
-                count += self._finish(lane, error.with_traceback(None))
+                if self.fallback is not None and (work := self.fallback(lane[-1], error)):
+                    self._begin_task(lane, work)
+                else:  # the traceback would keep the key's value in memory
+                    count += self._finish(lane, error.with_traceback(None))
         await work_counter.pause()
         return count
 
@@ -279,9 +286,12 @@ class _MultiKeyRun(Generic[_T]):
             work.begin(self._on_done)
             self._running[work] = lane
         else:
-            task = self._loop.create_task(work)
-            task.add_done_callback(self._on_done)
-            self._running[task] = lane
+            self._begin_task(lane, work)
+
+    def _begin_task(self, lane: list[int], work: Coroutine[Any, Any, _T]) -> None:
+        task = self._loop.create_task(work)
+        task.add_done_callback(self._on_done)
+        self._running[task] = lane
 
     def _require_write_is_wanted(self, wait: RequestWait, at: int) -> None:
         has_started = self._has_command_started_at(at)

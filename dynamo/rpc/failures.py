@@ -26,6 +26,7 @@ from dynamo.errors import (
     Overtaken,
     QuorumError,
     RequestError,
+    ScriptNeedsKeys,
     StaleEpoch,
     StorageError,
     UnknownEpoch,
@@ -59,6 +60,7 @@ class FailureCode(enum.IntEnum):
     ATTEMPT_REJECTED = 17
     KEY_REUSED = 18
     OVERTAKEN = 19
+    SCRIPT_NEEDS_KEYS = 20
 
 
 # Other classes are sent as their nearest base class in this table, or as OTHER.
@@ -83,6 +85,7 @@ _CODES: dict[type, FailureCode] = {
     AttemptRejected: FailureCode.ATTEMPT_REJECTED,
     IdempotencyKeyReused: FailureCode.KEY_REUSED,
     Overtaken: FailureCode.OVERTAKEN,
+    ScriptNeedsKeys: FailureCode.SCRIPT_NEEDS_KEYS,
 }
 
 _CLASSES: dict[int, type[DynamoError]] = {
@@ -103,6 +106,7 @@ _CLASSES: dict[int, type[DynamoError]] = {
     FailureCode.ATTEMPT_REJECTED: AttemptRejected,
     FailureCode.KEY_REUSED: IdempotencyKeyReused,
     FailureCode.OVERTAKEN: Overtaken,
+    FailureCode.SCRIPT_NEEDS_KEYS: ScriptNeedsKeys,
 }
 
 

@@ -37,6 +37,9 @@ WORDS = {
     "beside": "BEFORE AFTER after ON",
     "finding": "RANK RANK COUNT count MAXLEN",
     "wait": "0.01 0.01 0.01 .002 1e-2 -1 x inf",
+    "ranked": "y y z z c",
+    "whole": "0 1 2 -3 inf",
+    "aggregate": "SUM MIN max x",
     "text": "hello 12 -4611686018427387904",
 }
 
@@ -160,6 +163,38 @@ FORMS = {
         "ZMPOP 3 d key key extreme COUNT? index?",
         "BZMPOP wait 2 key key extreme COUNT index",
     ],
+    "moves": [
+        *["RPUSH key element element element", "SADD key digit digit digit"] * 2,
+        *["LMOVE key key side side", "RPOPLPUSH key key", "SMOVE key key digit"] * 2,
+        "BLMOVE key key side side wait",
+        "LMPOP 2 key key side COUNT small",
+        "RENAME key key",
+        "RENAMENX key key",
+        "COPY key key REPLACE?",
+        "MSETNX key text d text",
+        "EXPIREAT key 9000000000",
+        "EXPIRETIME key",
+        "LRANGE key 0 -1",
+        "SMEMBERS key",
+        *["DEL key d?"] * 2,
+    ],
+    "unions and intersections": [
+        *["SADD key digit digit digit digit", "ZADD ranked whole digit whole digit whole digit"]
+        * 2,
+        "SUNIONSTORE key key key?",
+        "SINTERSTORE key key key?",
+        "SDIFFSTORE key key key?",
+        "SINTERCARD small key key? LIMIT? small?",
+        "ZUNIONSTORE ranked 2 ranked ranked WEIGHTS whole whole?",
+        "ZINTERSTORE ranked 2 ranked ranked AGGREGATE aggregate",
+        "ZDIFFSTORE ranked small ranked ranked?",
+        "ZUNION 2 ranked ranked AGGREGATE aggregate WITHSCORES?",
+        "ZINTER 2 ranked ranked WEIGHTS whole whole WITHSCORES?",
+        "ZDIFF 2 ranked ranked WITHSCORES?",
+        "ZINTERCARD 2 ranked ranked LIMIT small",
+        "SMEMBERS key",
+        "DEL ranked",
+    ],
     "strings": [
         "SET key text",
         "MSETNX key text text?",
@@ -174,6 +209,18 @@ FORMS = {
 
 IN_SCRIPTS = ("Z", "H", "LP", "RP", "LR", "LI", "LL", "LS", "LT", "LMOVE")
 CALL = "return redis.pcall(ARGV[1], KEYS[1], unpack(ARGV, 2))"
+CALL_ALL = """
+local replies = {}
+for at, line in ipairs(ARGV) do
+  local words = {}
+  for word in line:gmatch('%S+') do words[#words + 1] = word end
+  replies[at] = redis.pcall(unpack(words))
+end
+return replies
+"""
+"""Runs each argument as a command, whose keys need not be declared."""
+
+ON_SEVERAL_KEYS = ("moves", "unions and intersections", "hashes", "sorted sets")
 
 
 def drawn(rng, form):
@@ -182,13 +229,16 @@ def drawn(rng, form):
 
 
 def commands(rng, forms):
-    """One command, or a MULTI of a few. The first may be called by a script."""
+    """One command, or a MULTI or script of a few. The first may be called by a script."""
     some = [drawn(rng, form) for form in rng.choices(forms, k=rng.choice((1, 1, 1, 4)))]
-    if forms is FORMS["pops from several keys"]:
-        return some
+    if any(forms is FORMS[subject] for subject in ON_SEVERAL_KEYS) and rng.random() < 0.3:
+        some += [drawn(rng, form) for form in rng.choices(forms, k=rng.randrange(6))]
+        declared = rng.sample(["a", "b", "c"], rng.randrange(3))
+        lines = [" ".join(words) for words in some if words[0] != "BLMOVE"]
+        return [["EVAL", CALL_ALL, len(declared), *declared, *lines]]
     if (words := some[0])[0].startswith(IN_SCRIPTS) and rng.random() < 0.25:
         some[0] = ["EVAL", CALL, 1, words[1], words[0], *words[2:]]
-    if len(some) == 1 or any(words[0] in ("RENAME", "INCRBY", "DECRBY") for words in some):
+    if len(some) == 1 or any(words[0] in ("INCRBY", "DECRBY") for words in some):
         return some
     return [["MULTI"], *some, ["EXEC"]]
 
@@ -214,4 +264,6 @@ async def test_replies_match_redis(tmp_path, monkeypatch, protocol, leaf_bytes):
                     await replies(client, [("HELLO", protocol), ("FLUSHDB",)])
                 for _ in range(len(forms) * sized(4, thorough=100)):
                     batch = commands(rng, forms)
-                    assert await replies(at.client, batch) == await replies(redis, batch), batch
+                    ours = await replies(at.client, batch)
+                    theirs = await replies(redis, batch)
+                    assert ours == theirs, f"{ours}, not {theirs}, for {batch}"

@@ -18,7 +18,6 @@ from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.reports.keyspace import KeyCount
 from dynamo.errors import DynamoError
 from dynamo.features.redis.api.operations import OperationRunner, Step, combined_error_of
-from dynamo.features.redis.api.renames import RenameCommand
 from dynamo.node.node import Node
 from dynamo.node.reports import keyspace
 from dynamo.node.reports.single_flight import SingleFlight
@@ -29,7 +28,7 @@ _NAME_BYTES: Final = 48  # memory overhead of each name in a list
 
 
 class DatabaseService:
-    """Requests on whole databases (scan, count, flush), and RENAME.
+    """Requests on whole databases (scan, count, flush).
 
     Listings take time in proportion to the number of keys, up to `request_timeout_s`.
 
@@ -73,13 +72,6 @@ class DatabaseService:
         if version != watch_version({}, generation.number, is_missing=True):
             return math.inf
         return 3 * self._node.cluster.stragglers_s_max
-
-    async def rename(
-        self, old: Key, new: Key, timeout_s: float, memory: AnswerMemoryReservation
-    ) -> None:
-        """Move the content and expiry of `old` to `new`. Raises `NotPresent` for a missing key."""
-        generations = self._node.view.generations
-        await RenameCommand(self._operations, generations, timeout_s, memory).run(old, new)
 
     async def scan(
         self,

@@ -1,11 +1,10 @@
 """Runs any number of data type operations on any keys, as the Redis protocol needs."""
 
 import asyncio
-import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -38,18 +37,30 @@ from dynamo.core.datatypes.operations import (
     Result,
     Script,
     Update,
+    changes_key,
     is_list_push,
     require_scripts_within_size,
 )
 from dynamo.core.ids import Key
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutcomeUnknown, RequestError
+from dynamo.errors import (
+    BadRequest,
+    DeadlineExceeded,
+    DynamoError,
+    OutcomeUnknown,
+    RequestError,
+    ScriptNeedsKeys,
+)
 from dynamo.features.redis.api.patience import OVERTIME_S_MAX, ClientPatience
 from dynamo.features.redis.api.read_order import ReadRounds
+from dynamo.features.redis.api.replay import ProgramReplay
+from dynamo.features.redis.node.script_runner import ScriptRunner
+from dynamo.features.redis.rules.command import KeyAccess
+from dynamo.features.redis.rules.scripts import ScriptInputs
 from dynamo.node.extensions.transactions import queue
 from dynamo.node.extensions.transactions.attempt import Operations as Operations
 from dynamo.node.extensions.transactions.attempt import Outcomes as Outcomes
-from dynamo.node.extensions.transactions.attempt import Transaction
+from dynamo.node.extensions.transactions.attempt import Transaction as Transaction
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.node import Node
 from dynamo.node.requests.phases import ENDED
@@ -57,6 +68,9 @@ from dynamo.node.requests.scope import RequestScope
 
 TRANSACTION_KEYS_MAX: Final = queue.KEYS_MAX
 
+_T = TypeVar("_T")
+
+_REMEMBERED_SCRIPTS_MAX: Final = 256
 _ONLY_READ: Final = (READ_KEY,)
 _MEMBER_BYTES: Final = 256  # memory overhead of each decoded member or field
 
@@ -90,6 +104,8 @@ class OperationRunner:
         keys: MultiKeyRunner,
         gate: AdmissionGate,
     ) -> None:
+        self._node = node
+        self._scripts_with_other_keys: set[bytes] = set()
         self._modes = node.modes
         self._view = node.view
         self._transactions = node.transactions
@@ -168,20 +184,18 @@ class OperationRunner:
 
     async def run_atomic(
         self,
-        operations: Operations,
+        transaction: Transaction,
         timeout_s: float,
         memory: AnswerMemoryReservation,
         input_bytes: int | None = None,
-        decide: Callable[[Outcomes], Operations | None] | None = None,
-        locked_bytes_max: float = math.inf,
-        on_key_failed: Callable[[Key, DynamoError], None] | None = None,
+        before_commit: Callable[[], None] = lambda: None,
     ) -> Outcomes | None:
-        """Run operations on several keys as one transaction; see `TransactionQueue.run`.
+        """Run a transaction; see `TransactionQueue.run`.
 
         Admission control may delay it only before it takes its first lock. `input_bytes` is as for
-        `run`.
+        `run`. `before_commit` may raise an error, which ends the transaction without effect.
         """
-        steps = list(operations.items())
+        steps = list(transaction.operations.items())
         for _, some in steps:
             if len(some) > 1:
                 require_scripts_within_size(some)
@@ -189,23 +203,25 @@ class OperationRunner:
         client = current_client()
         waiting_client = None if input_bytes is None else client
         held_bytes = memory.size_bytes
-        ticket = self._admit(steps, client, input_bytes)
+        ticket = self._admit(steps, client, input_bytes, bool(transaction.written_keys()))
 
         def reserve(size_bytes: int) -> None:
             memory.shrink_to(held_bytes + size_bytes)
             memory.add(held_bytes + size_bytes - memory.size_bytes)
 
         patience = ClientPatience(client, timeout_s)
-        transaction = Transaction(
-            operations,
-            decide,
-            self._read_for_transaction,
-            reserve,
+
+        async def confirm(remaining_s: float) -> float:
+            before_commit()
+            return await patience.confirm(remaining_s)
+
+        transaction = replace(
+            transaction,
+            read=self._read_for_transaction,
+            reserve=reserve,
             require_wanted=patience.require_client,
-            confirm=patience.confirm,
+            confirm=confirm,
             overtime_s_max=OVERTIME_S_MAX,
-            locked_bytes_max=locked_bytes_max,
-            on_key_failed=on_key_failed,
         )
         try:
             if waiting_client is not None:
@@ -217,9 +233,105 @@ class OperationRunner:
             self._scheduler.finish(ticket)
             if waiting_client is not None:
                 waiting_client.ticket = None
-        for key, results in (outcomes or {}).items():
-            self._count_hits(operations[key], results)
+        if outcomes is not None and transaction.decide is None:
+            for key, results in outcomes.items():
+                self._count_hits(transaction.operations[key], results)
         return outcomes
+
+    async def run_program(
+        self,
+        program: Callable[[KeyAccess], _T],
+        steps: Sequence[tuple[Key, Operation]],
+        timeout_s: float,
+        memory: AnswerMemoryReservation,
+        input_bytes: int | None = None,
+        *,
+        may_write: bool = True,
+        is_atomic: bool = True,
+    ) -> _T | None:
+        """Run a program, and return its result; None if a `CheckVersion` among the steps fails.
+
+        The steps name the keys to read first. Unless it `is_atomic`, its keys are read and then
+        written one by one, in the order of the steps.
+        """
+        checks = {
+            key: check
+            for key, check in steps
+            if type(check) is CheckVersion and check.expected is not None
+        }
+        replay = ProgramReplay(program, checks, self._node.installed[ScriptRunner], self._inputs)
+        operations: Operations = {key: replay.first_operations(key) for key, _ in steps}
+        operations = operations or replay.decide({}, {}).operations
+        if not is_atomic:
+            await self._run_key_by_key(replay, dict(operations), timeout_s, memory)
+        elif operations:
+            transaction = Transaction(operations, replay.decide, is_read_only=not may_write)
+            if await self.run_atomic(transaction, timeout_s, memory, input_bytes) is None:
+                return None
+        return replay.result
+
+    def _inputs(self) -> ScriptInputs:
+        rng = self._node.rng
+        return ScriptInputs(self._node.cluster_ms(), rng.randrange(900), rng.getrandbits(31))
+
+    async def _run_key_by_key(
+        self,
+        replay: ProgramReplay[Any],
+        asked: dict[Key, Sequence[Operation]],
+        timeout_s: float,
+        memory: AnswerMemoryReservation,
+    ) -> None:
+        clock_s = asyncio.get_running_loop().time
+        deadline_s = clock_s() + timeout_s
+
+        async def run(operations: Operations) -> Outcomes:
+            steps = list(operations.items())
+            done = await self.run(steps, deadline_s - clock_s(), memory)
+            if (error := combined_error_of(steps, done)) is not None:
+                raise error
+            return dict(zip(operations, cast("list[Sequence[Outcome]]", done), strict=True))
+
+        outcomes = await run(asked)
+        while not (decision := replay.decide(asked, outcomes)).is_final:
+            asked |= decision.operations
+            outcomes |= await run(decision.operations)
+        has_written = False
+        for key in asked:
+            if writes := list(filter(changes_key, decision.operations.get(key, ()))):
+                try:
+                    await run({key: writes})
+                except DynamoError as error:
+                    if not has_written:
+                        raise
+                    raise OutcomeUnknown(
+                        f"only some keys were written; repeat the command to complete it: {error}"
+                    ) from error
+                has_written = True
+
+    def has_used_other_keys(self, source: bytes) -> bool:
+        """Whether a script has recently named a key other than its single declared one."""
+        return source in self._scripts_with_other_keys
+
+    def record_other_keys(self, operations: Iterable[Operation]) -> None:
+        """Remember that one of the scripts among these operations has needed other keys."""
+        if len(self._scripts_with_other_keys) >= _REMEMBERED_SCRIPTS_MAX:
+            self._scripts_with_other_keys.clear()
+        self._scripts_with_other_keys.update(
+            one.source for one in operations if type(one) is Script
+        )
+
+    async def _run_step_as_program(
+        self, step: Step, timeout_s: float, memory: AnswerMemoryReservation
+    ) -> Sequence[Outcome]:
+        key, operations = step
+        self.record_other_keys(operations)
+        outcomes = await self.run_program(
+            lambda keys: [keys.apply(key, operation) for operation in operations],
+            [(key, operation) for operation in operations],
+            timeout_s,
+            memory,
+        )
+        return outcomes or [Result(refusal=Refusal.CHANGED)] * len(operations)
 
     def _read_for_transaction(
         self, key: Key, operations: Sequence[Operation], timeout_s: float
@@ -313,6 +425,11 @@ class OperationRunner:
         ) -> AnyUpdateRequest:
             return self._datatypes.combine_updates(first, later(indexes, left_s))
 
+        def fallback(at: int, error: DynamoError) -> Coroutine[Any, Any, Sequence[Outcome]] | None:
+            if type(error) is not ScriptNeedsKeys or memory is None:
+                return None
+            return self._run_step_as_program(steps[at], timeout_s, memory)
+
         return await self._keys.run_requests(
             [key for key, _ in steps],
             work,
@@ -323,14 +440,19 @@ class OperationRunner:
             ticket=ticket,
             is_pipeline=True,
             commands=commands,
+            fallback=fallback,
         )
 
     def _admit(
-        self, steps: Sequence[Step], client: ClientSource | None, input_bytes: int | None
+        self,
+        steps: Sequence[Step],
+        client: ClientSource | None,
+        input_bytes: int | None,
+        is_write: bool = False,
     ) -> Ticket:
         """Admit steps as one request to the bucket of the first, or raise `Overloaded`."""
         key = steps[0][0]
-        is_write = _may_change([operation for _, operations in steps for operation in operations])
+        is_write |= _may_change([operation for _, operations in steps for operation in operations])
         size_bytes = input_bytes or 0
         sizes = self._objects.sizes
         if not is_write and (sizes.stored.exist or sizes.seen):

@@ -1,11 +1,12 @@
 """Blocking pops: pops from the first non-empty one of several keys, or waits for an element.
 
-Each attempt is an ordinary update of one key. A waiting pop does not count for admission control;
-`features/redis/node/blocking_pops/` wakes it.
+Each attempt is an ordinary update of one key, or a transaction if it moves the element. A waiting
+pop does not count for admission control; `features/redis/node/blocking_pops/` wakes it.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from dynamo.api.memory.answers import AnswerMemoryReservation
@@ -13,6 +14,7 @@ from dynamo.core.datatypes.operations import READ_KEY, Outcome, Refusal
 from dynamo.core.ids import Key
 from dynamo.errors import AccessRefused, BadRequest, DynamoError, NotReady
 from dynamo.features.redis.api.databases import DatabaseService
+from dynamo.features.redis.api.operations import OperationRunner
 from dynamo.features.redis.node.blocking_pops.waiters import BlockedPop as BlockedPop
 from dynamo.features.redis.node.blocking_pops.waiters import BlockedPopRegistry
 from dynamo.features.redis.rules.pops import PopRequest
@@ -54,7 +56,8 @@ class PopClient(NamedTuple):
 class PopRunner:
     """Runs pops that name several keys, or block."""
 
-    def __init__(self, node: Node, databases: DatabaseService) -> None:
+    def __init__(self, node: Node, databases: DatabaseService, operations: OperationRunner) -> None:
+        self._operations = operations
         self._node = node
         self._databases = databases
         self._clock_s = asyncio.get_running_loop().time
@@ -144,7 +147,7 @@ class PopRunner:
             except DynamoError:
                 ready.add(key)
                 raise
-            if popped and popped.outcome.refusal is not Refusal.WRONG_KIND:
+            if popped and (request.destination or popped.outcome.refusal is not Refusal.WRONG_KIND):
                 return popped
         return None
 
@@ -152,10 +155,20 @@ class PopRunner:
         if request.wait_s:
             client.probe()
         _require_present(client.waiter)
-        steps = [(key, [request.operation])]
-        deadline_s = self._clock_s() + client.timeout_s
-        (outcome,) = await self._databases.run_key_operations(steps, deadline_s, client.memory)
-        return PopResult(key, outcome) if outcome.number or outcome.refusal else None
+        outcome: Outcome | None
+        if request.destination is None:
+            steps = [(key, [request.operation])]
+            deadline_s = self._clock_s() + client.timeout_s
+            (outcome,) = await self._databases.run_key_operations(steps, deadline_s, client.memory)
+        else:
+            self._operations.require_transactions(key[:2], "moving an element to another list")
+            client.memory.release()  # that of an earlier attempt
+            reads = [(name, READ_KEY) for name in (key, request.destination[0])]
+            move = partial(request.apply, key)
+            outcome = await self._operations.run_program(
+                move, reads, client.timeout_s, client.memory
+            )
+        return PopResult(key, outcome) if outcome and (outcome.number or outcome.refusal) else None
 
 
 def _require_present(waiter: BlockedPop) -> None:

@@ -25,6 +25,6 @@ class RedisServices:
         # A separate instance, so that internal reads do not count as clients' hits or misses.
         uncounted = OperationRunner(node, api.objects, api.datatypes, api.keys, api.gate)
         self.databases = DatabaseService(node, uncounted, api.new_answer_memory)
-        self.pops = PopRunner(node, self.databases)
+        self.pops = PopRunner(node, self.databases, uncounted)
         self.scripts = ScriptStore(node, self.databases)
         self.pubsub = PubSub(node, api.logins)

@@ -10,7 +10,13 @@ from dynamo.core.support.work_units import WorkCounter
 from dynamo.errors import Overloaded
 from dynamo.features.redis.lua.sandbox import Sandbox
 from dynamo.features.redis.rules.channels import ClusterSubscriptions
-from dynamo.features.redis.rules.scripts import STEPS_MAX, run_script
+from dynamo.features.redis.rules.command import KeyAccess
+from dynamo.features.redis.rules.scripts import (
+    STEPS_MAX,
+    ScriptInputs,
+    run_script,
+    run_script_on_keys,
+)
 
 TURN_STEPS_MAX: Final = STEPS_MAX
 """The work that all scripts together may do in one event loop iteration, in steps of about 1 µs.
@@ -56,6 +62,24 @@ class ScriptRunner:
         )
         self._count(work.steps - before)
         return result
+
+    def run_on_keys(
+        self,
+        script: Script,
+        database: tuple[bytes, bytes],
+        keys: KeyAccess,
+        inputs: ScriptInputs,
+        work: WorkCounter,
+    ) -> Result:
+        """Run a script as a part of a `Program`. Raises a `Failure` if it ends with an error."""
+        self._require_time(work)
+        before = work.steps
+        try:
+            return run_script_on_keys(
+                self._sandbox, script, database, keys, inputs, work, self._cluster_subscriptions
+            )
+        finally:
+            self._count(work.steps - before)
 
     def run_in_group(self, script: Script, draft: Draft, work: WorkCounter) -> Result:
         """Like `run`, for a script that is combined with other commands into one update.

@@ -206,7 +206,7 @@ def random_members_command(kind: Kind, option: bytes | None = None) -> Planner:
 
 
 def combine_sets_command(combine: Callable[[set[bytes], set[bytes]], set[bytes]]) -> Planner:
-    """SUNION key [key ...], SINTER and SDIFF. Each key is read by itself."""
+    """SUNION key [key ...], and SINTER and SDIFF in a MULTI. Each set is read whole."""
     query = InRange(Kind.SET)
 
     def plan(caller: CommandCaller, words: Words) -> CommandPlan:

@@ -1,12 +1,13 @@
 """The types and helpers that all Redis commands share."""
 
 import enum
-from collections.abc import Callable, Sequence, Set
-from typing import Final, Generic, Protocol, TypeAlias, TypeVar
+from collections.abc import Callable, Iterable, Sequence, Set
+from functools import partial
+from typing import Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from dynamo.core.datatypes.content import ContentNode, Kind, parse_number
+from dynamo.core.datatypes.content import Content, ContentNode, Kind, parse_number
 from dynamo.core.datatypes.members.queries import TOO_MANY, MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.selector import select_members
 from dynamo.core.datatypes.operations import READ_KEY, Operation, Outcome, ReadKey, Refusal, Result
@@ -48,20 +49,39 @@ class CommandCaller(Protocol):
         """A new seed of at most 63 bits, for commands that pick random members."""
 
 
+class KeyAccess(Protocol):
+    """The keys of a database, as a `Program` sees them."""
+
+    def apply(self, key: Key, operation: Operation) -> Outcome:
+        """Apply an operation after all earlier ones, and return its outcome."""
+
+
+class Program(NamedTuple):
+    """Operations that depend on each other's outcomes (`../api/replay.py`).
+
+    Attributes:
+        run: applies them, and returns a function that renders the reply. It may be called several
+            times, and with outcomes that are only guesses, so it must have no other effect.
+    """
+
+    run: Callable[[KeyAccess], Callable[[], Reply]]
+    may_write: bool = True
+
+
 class Atomicity(enum.Enum):
     """When a plan with several keys runs as a transaction.
 
     Attributes:
-        PREFERRED: unless the keys are independent, or cannot be part of one transaction (MSET).
+        PREFERRED: unless the keys are independent, or the database has no transactions (MSET).
         MULTI: unless the keys are independent.
         WATCHED: always. It takes effect only if its `CheckVersion` operations succeed.
-        ALL_OR_NONE: always. It takes effect only if each of its conditional writes succeeds.
+        REQUIRED: always (LMOVE).
     """
 
     PREFERRED = enum.auto()
     MULTI = enum.auto()
     WATCHED = enum.auto()
-    ALL_OR_NONE = enum.auto()
+    REQUIRED = enum.auto()
 
 
 class CommandPlan(Struct, frozen=True):
@@ -71,11 +91,19 @@ class CommandPlan(Struct, frozen=True):
         steps: the operations, each with its key.
         render: builds the reply from the operations' outcomes. It returns a `Failure`, and never
             raises one.
+        program: if set, it replaces `render`, and the steps only name the keys to read first.
     """
 
     steps: Sequence[tuple[Key, Operation]]
     render: Callable[[Sequence[Outcome]], Reply]
     atomicity: Atomicity = Atomicity.PREFERRED
+    program: Program | None = None
+
+    def perform(self, keys: KeyAccess) -> Callable[[], Reply]:
+        """Run the plan as a part of a `Program`."""
+        if self.program is not None:
+            return self.program.run(keys)
+        return partial(self.render, [keys.apply(*step) for step in self.steps])
 
 
 Words: TypeAlias = Sequence[bytes]
@@ -128,6 +156,34 @@ class CommandSpec(Struct, Generic[_Caller], frozen=True):
 def constant_reply_plan(reply: Reply) -> CommandPlan:
     """A plan that touches no key, and answers with `reply`."""
     return CommandPlan((), lambda _: reply)
+
+
+def program_plan(
+    keys: Iterable[Key],
+    run: Callable[[KeyAccess], Reply],
+    atomicity: Atomicity = Atomicity.REQUIRED,
+    *,
+    may_write: bool = True,
+) -> CommandPlan:
+    """The plan of a command on these keys. `run` may raise a `Failure` before its first write."""
+
+    def run_and_keep_reply(access: KeyAccess) -> Callable[[], Reply]:
+        try:
+            reply = run(access)
+        except Failure as failure:
+            reply = failure.with_traceback(None)
+        return lambda: reply
+
+    steps = [(key, READ_KEY) for key in keys]
+    return CommandPlan(steps, lambda _: None, atomicity, Program(run_and_keep_reply, may_write))
+
+
+def content_of_kind(keys: KeyAccess, key: Key, *kinds: Kind) -> Content | None:
+    """Read a key, without the members of a large collection. Raises WRONGTYPE for other kinds."""
+    found = keys.apply(key, READ_KEY).found
+    if found is not None and found.kind not in kinds:
+        raise Failure(_WRONG_TYPE)
+    return found
 
 
 def single_operation_plan(

@@ -9,7 +9,16 @@ from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Operation, Outcome, Pop, Rotate
+from dynamo.core.datatypes.operations import (
+    READ_KEY,
+    Operation,
+    Outcome,
+    Pop,
+    PushElements,
+    Refusal,
+    Result,
+    Rotate,
+)
 from dynamo.core.ids import Key
 from dynamo.core.users.permissions import Permission
 from dynamo.features.redis.rules import floats
@@ -18,8 +27,10 @@ from dynamo.features.redis.rules.command import (
     CommandCaller,
     CommandPlan,
     CommandSpec,
+    KeyAccess,
     Words,
     parse_integer,
+    program_plan,
     single_operation_plan,
 )
 from dynamo.features.redis.rules.replies import NO_ARRAY, Failure, Reply, unsupported_error
@@ -37,6 +48,7 @@ class PopRequest(NamedTuple):
         render: builds the reply from the key's name and the outcome of a successful pop.
         wait_s: how long it may wait for an element.
         missing: the reply if all keys are empty and the pop does not block.
+        destination: the list to which the element moves, and whether to its end.
     """
 
     keys: Sequence[Key]
@@ -45,6 +57,20 @@ class PopRequest(NamedTuple):
     render: Callable[[bytes, Outcome], Reply]
     wait_s: float = 0.0
     missing: Reply = NO_ARRAY
+    destination: tuple[Key, bool] | None = None
+
+    def apply(self, key: Key, keys: KeyAccess) -> Outcome:
+        """Pop from one key, as a part of a `Program`."""
+        if self.destination is None:
+            return keys.apply(key, self.operation)
+        target, at_end = self.destination
+        source, found = (keys.apply(name, READ_KEY).found for name in (key, target))
+        if source is not None and found is not None and found.kind is not Kind.LIST:
+            return Result(refusal=Refusal.WRONG_KIND)
+        popped = keys.apply(key, self.operation)
+        if (moved := popped.found) is not None and popped.number:
+            keys.apply(target, PushElements(tuple(moved.root.elements), at_end))
+        return popped
 
     def plan(self, caller: CommandCaller, key: Key) -> CommandPlan:
         """The plan that tries to pop from one key, without waiting."""
@@ -112,7 +138,7 @@ def _many(kind: Kind, *, blocks: bool) -> PopParser:
 
 
 def _move(*, has_ends: bool, blocks: bool) -> PopParser:
-    """LMOVE key key LEFT | RIGHT LEFT | RIGHT, and RPOPLPUSH key key.
+    """LMOVE source destination LEFT | RIGHT LEFT | RIGHT, and RPOPLPUSH source destination.
 
     BLMOVE and BRPOPLPUSH have a timeout last.
     """
@@ -121,16 +147,19 @@ def _move(*, has_ends: bool, blocks: bool) -> PopParser:
         ends = words[3:5] if has_ends else (b"RIGHT", b"LEFT")
         rotate = Rotate(*[_is_end(Kind.LIST, end) for end in ends])
         wait_s = _wait_s(words[-1]) if blocks else 0.0
-        if words[1] != words[2]:
-            raise unsupported_error(
-                f"{words[0].upper().decode()} cannot move an element to another list, because keys"
-                " are stored on different nodes and a write cannot span two keys; pop the element"
-                " and then push it"
-            )
-        keys = [caller.key(words[1])]
-        return PopRequest(
-            keys, Kind.LIST, rotate, lambda _, outcome: popped_items(outcome)[0][0], wait_s, None
+        source, target = map(caller.key, words[1:3])
+        request = PopRequest(
+            [source],
+            Kind.LIST,
+            rotate,
+            lambda _, outcome: popped_items(outcome)[0][0],
+            wait_s,
+            None,
         )
+        if source == target:
+            return request
+        pop = Pop(Kind.LIST, 1, rotate.from_end)
+        return request._replace(operation=pop, destination=(target, rotate.to_end))
 
     return parse
 
@@ -167,12 +196,16 @@ def _wait_s(word: bytes) -> float:
 def _at_once(parse: PopParser, caller: CommandCaller, words: Words) -> CommandPlan:
     """Plan a pop that never blocks, as Redis runs it inside a MULTI or a script."""
     request = parse(caller, words)
-    if len(request.keys) > 1:
-        raise unsupported_error(
-            "a pop command inside MULTI accepts only one key, because keys are stored on different"
-            " nodes; send the command outside MULTI"
-        )
-    return request.plan(caller, request.keys[0])
+    if len(request.keys) == 1 and request.destination is None:
+        return request.plan(caller, request.keys[0])
+
+    def run(keys: KeyAccess) -> Reply:
+        for key in request.keys:
+            if (outcome := request.apply(key, keys)).number or outcome.refusal:
+                return request.plan(caller, key).render([outcome])
+        return request.missing
+
+    return program_plan([*request.keys, *(request.destination or ())[:1]], run)
 
 
 _TABLE: Final = (

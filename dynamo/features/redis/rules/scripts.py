@@ -1,8 +1,12 @@
-"""A Lua script on one key: its commands change a working copy, which is stored as one write.
+"""Runs the commands of a Lua script.
 
-In an ordered (linearizable) Redis database, a script is one linearizable update, and needs no
-further rules. In a merging (eventually consistent) database, its guarantee is inferred from the
-operations that it performs:
+A script on several keys is a part of a `Program`. One with a single declared key runs at that key's
+coordinator, where its commands change a working copy, which is stored as one write. If it names
+another key after all, it ends without effect, and becomes a program.
+
+In an ordered (linearizable) Redis database, a script on one key is one linearizable update, and
+needs no further rules. In a merging (eventually consistent) database, its guarantee is inferred
+from the operations that it performs:
 
 1. The first operation cannot depend on the key's content, so it acts as a plain command.
 2. Increments and expiries commute. A script that does nothing else merges like a counter update. If
@@ -22,12 +26,14 @@ key in which it was set.
 
 import hashlib
 import zlib
+from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Final, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.members.chunked import children_with_possible_claims
 from dynamo.core.datatypes.operations import (
+    NEEDS_ORDER,
     AddInteger,
     AddScores,
     Operation,
@@ -43,11 +49,12 @@ from dynamo.core.datatypes.operations import (
     repeatable_write,
 )
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
-from dynamo.core.ids import Key
+from dynamo.core.ids import Key, check_key
 from dynamo.core.support.work_units import WorkCounter
 from dynamo.core.users.permissions import Permission
+from dynamo.errors import BadRequest, ScriptNeedsKeys
 from dynamo.features.redis.rules.channels import ClusterSubscriptions, ScriptChannels
-from dynamo.features.redis.rules.command import CommandCaller, CommandSpec, Words
+from dynamo.features.redis.rules.command import CommandCaller, CommandSpec, KeyAccess, Words
 from dynamo.features.redis.rules.replies import (
     Failure,
     Reply,
@@ -94,6 +101,18 @@ class Interpreter(Protocol):
         """
 
 
+class ScriptInputs(NamedTuple):
+    """The time and the random seed of a script. TIME returns `now_ms` plus `offset_us`."""
+
+    now_ms: int
+    offset_us: int
+    seed: int
+
+    def of_script(self, number: int) -> "ScriptInputs":
+        """The inputs of one of a MULTI's scripts, which differ from those of the others."""
+        return ScriptInputs(self.now_ms, min(self.offset_us + number, 999), self.seed + number)
+
+
 def script_sha1(source: bytes) -> bytes:
     """The SHA-1 by which EVALSHA names a script."""
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
@@ -113,7 +132,8 @@ def run_script(
     """
     channels = ScriptChannels(script, subscriptions, work) if subscriptions else None
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
-    caller = _Caller(script, draft, seed, offset_us, channels)
+    caller = _DraftCaller(script, draft.update_context.now_ms, offset_us, seed, channels)
+    caller.draft = draft
     # Save the count of sorted members, and restore it afterwards. A script has a time limit, so its
     # sorting does not count towards `RANKED_MAX`.
     ranked = draft.ranked
@@ -124,7 +144,7 @@ def run_script(
             caller.undo()
         if draft.journal:
             draft.journal.clear()
-        return Result(0, b"".join(next(encode(failure, script.protocol))))
+        return failed_script_result(failure, script)
     finally:
         draft.claims_texts = False
         draft.ranked = ranked
@@ -134,38 +154,56 @@ def run_script(
     return Result(int(caller.has_decided), reply, messages=messages)
 
 
-class _Caller:
-    """Runs a script's `redis.call`s on the draft, and tracks whether its writes depend on reads."""
+def run_script_on_keys(
+    interpreter: Interpreter,
+    script: Script,
+    database: tuple[bytes, bytes],
+    keys: KeyAccess,
+    inputs: ScriptInputs,
+    work: WorkCounter,
+    subscriptions: Callable[[], ClusterSubscriptions],
+) -> Result:
+    """Run a script as a part of a `Program`. If it fails, the caller must discard its writes."""
+    channels = ScriptChannels(script, subscriptions, work)
+    caller = _ProgramCaller(script, *inputs, channels)
+    caller.database = database
+    caller.keys = keys
+    reply = interpreter.run(script, caller.call, inputs.seed, work)
+    return Result(0, reply, messages=(*channels.messages,))
+
+
+def failed_script_result(failure: Failure, script: Script) -> Result:
+    """The result of a script that has ended with an error."""
+    return Result(0, b"".join(next(encode(failure, script.protocol))))
+
+
+class _Caller(ABC):
+    """Runs a script's `redis.call`s. It is their `CommandCaller` and `KeyAccess`."""
 
     def __init__(
         self,
         script: Script,
-        draft: Draft,
-        seed: int,
+        now_ms: int,
         offset_us: int,
+        seed: int,
         channels: ScriptChannels | None,
     ) -> None:
         self.work_counter = WorkCounter()  # never read: scripts have a time limit instead
-        self.has_decided = self.has_announced = False
-        self.undo: Callable[[], None] | None = None
         self._script = script
-        self._draft = draft
-        self._seed = seed
+        self._now_ms = now_ms
         self._offset_us = offset_us
+        self._seed = seed
         self._channels = channels
-        self._only_commutes = True
-        self._may_read = False
+        self._command = ""
 
-    def key(self, name: bytes) -> Key:
-        if name not in self._script.keys[:1]:
-            raise _Fatal(
-                "UNSUPPORTED a script can access only the single key passed in KEYS, not"
-                f" '{quote_argument(name)}', because keys are stored on different nodes"
-            )
-        return Key(b"", b"", name)
+    @abstractmethod
+    def key(self, name: bytes) -> Key: ...
+
+    @abstractmethod
+    def apply(self, key: Key, operation: Operation) -> Outcome: ...
 
     def now_ms(self) -> int:
-        return self._draft.update_context.now_ms
+        return self._now_ms
 
     def now_us(self) -> int:
         return 1000 * self.now_ms() + self._offset_us
@@ -180,7 +218,7 @@ class _Caller:
                 return self._channels.call(words)
             raise unsupported_error(
                 f"a script cannot call '{quote_argument(words[0])}'; only TIME, PUBLISH, PUBSUB and"
-                " supported single-key commands are allowed"
+                " the supported commands on named keys are allowed"
             )
         assert row.plan is not None
         try:
@@ -194,7 +232,10 @@ class _Caller:
             raise
         except Failure as failure:
             return failure.with_traceback(None)
-        return plan.render([self._apply(operation, row.name) for _, operation in plan.steps])
+        self._command = row.name
+        if plan.program is not None:
+            return plan.perform(self)()
+        return plan.render([self.apply(*step) for step in plan.steps])
 
     def _require_grants(self, row: CommandSpec[CommandCaller], words: Words) -> None:
         for permission in row.required_permissions(words):
@@ -206,12 +247,46 @@ class _Caller:
                     f" does not have '{permission}' on this database"
                 )
 
-    def _apply(self, operation: Operation, command: str) -> Outcome:
-        draft = self._draft
+
+class _ProgramCaller(_Caller):
+    database: tuple[bytes, bytes]
+    keys: KeyAccess
+
+    def key(self, name: bytes) -> Key:
+        try:
+            return Key(*self.database, check_key(name))
+        except BadRequest as error:
+            raise unsupported_error(str(error)) from None
+
+    def apply(self, key: Key, operation: Operation) -> Outcome:
+        return self.keys.apply(key, operation)
+
+
+class _DraftCaller(_Caller):
+    """Applies a script's commands to one key, and tracks whether its writes depend on reads."""
+
+    draft: Draft
+    has_decided = has_announced = False
+    undo: Callable[[], None] | None = None
+    _only_commutes = True
+    _may_read = False
+
+    def key(self, name: bytes) -> Key:
+        if name in self._script.keys[:1]:
+            return Key(b"", b"", name)
+        if self.draft.update_context.is_ordered:
+            raise ScriptNeedsKeys("the script uses a key that is not in KEYS")
+        raise _Fatal(
+            f"UNSUPPORTED a script that uses '{quote_argument(name)}', which is not its single key"
+            f" in KEYS, {NEEDS_ORDER}"
+        )
+
+    def apply(self, key: Key, operation: Operation) -> Outcome:
+        draft = self.draft
         if not draft.claims_texts:  # this is the script's first operation
             self._may_read = _commutes(operation) and type(operation) is not Touch
         self._only_commutes &= _commutes(operation) or (
-            self._may_read and command in _COUNTER_READS
+            self._may_read and self._command in _COUNTER_READS
         )
         may_decide = draft.claims_texts and not self._only_commutes
         outcome: Outcome = ReadResult(draft.content, draft.update_context.now_ms)
@@ -234,7 +309,7 @@ class _Caller:
 
     def _require_no_rivals(self) -> None:
         """Raise TRYAGAIN while concurrent conditional writes of the key are undecided."""
-        draft = self._draft
+        draft = self.draft
         lost_ms = draft.update_context.read_at_ms - CLAIMED_MS - SETTLED_MS
         for incarnation in filter(None, (draft.content, *draft.expired)):
             for node in (

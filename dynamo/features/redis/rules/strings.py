@@ -16,15 +16,16 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.features.redis.rules.command import (
     SYNTAX,
-    Atomicity,
     CommandCaller,
     CommandPlan,
+    KeyAccess,
     Planner,
     Words,
     error_if_key_exists_command,
     integer_reply,
     parse_integer,
     parse_pairs,
+    program_plan,
     single_operation_plan,
     whole_key_read_command,
 )
@@ -125,9 +126,18 @@ def mset(caller: CommandCaller, words: Words) -> CommandPlan:
 
 def msetnx(caller: CommandCaller, words: Words) -> CommandPlan:
     """MSETNX key value [key value ...]."""
-    pairs = parse_pairs(words, 1).items()
-    steps = [(caller.key(name), SetText(text, only_if="missing")) for name, text in pairs]
-    return CommandPlan(steps, lambda outcomes: outcomes[0].number, Atomicity.ALL_OR_NONE)
+    texts = {caller.key(name): text for name, text in parse_pairs(words, 1).items()}
+    if len(texts) == 1:
+        return setnx(caller, [words[0], *words[-2:]])
+
+    def run(keys: KeyAccess) -> Reply:
+        if any(keys.apply(key, READ_KEY).found is not None for key in texts):
+            return 0
+        for key, text in texts.items():
+            keys.apply(key, SetText(text))
+        return 1
+
+    return program_plan(texts, run)
 
 
 def getrange(caller: CommandCaller, words: Words) -> CommandPlan:

@@ -1,7 +1,8 @@
 """The table of the commands on keys. A script can call exactly these."""
 
-from operator import iand, ior, isub
-from typing import Final
+from collections.abc import Iterator
+from operator import ior
+from typing import Final, get_args
 
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.users.permissions import Permission
@@ -11,7 +12,9 @@ from dynamo.features.redis.rules import (
     floats,
     keys,
     lists,
+    moves,
     pops,
+    set_algebra,
     sorted_sets,
     strings,
 )
@@ -21,6 +24,22 @@ from dynamo.features.redis.rules.expiry import EX, EXAT, PX, PXAT
 _GET: Final = (Permission.GET,)
 _PUT: Final = (Permission.PUT,)
 _DELETE: Final = (Permission.DELETE,)
+
+
+def _set_algebra_rows() -> Iterator[CommandSpec[CommandCaller]]:
+    """The STORE and CARD forms for sets and sorted sets, and ZUNION, ZINTER and ZDIFF."""
+    stores = _GET + _PUT + _DELETE
+    for name in get_args(set_algebra.Combination):
+        plan = set_algebra.store(Kind.SET, name)
+        yield CommandSpec(f"s{name}store", -3, stores, plan, keys=(1, -1, 1))
+        plan = set_algebra.store(Kind.ZSET, name)
+        yield CommandSpec(f"z{name}store", -4, stores, plan, keys=(1, 1, 1), key_count_at=2)
+        plan = set_algebra.combine(Kind.ZSET, name)
+        yield CommandSpec(f"z{name}", -3, _GET, plan, keys=(0, 0, 0), key_count_at=1)
+    for name, kind in ("sintercard", Kind.SET), ("zintercard", Kind.ZSET):
+        plan = set_algebra.combine(kind, "inter", counts=True)
+        yield CommandSpec(name, -3, _GET, plan, keys=(0, 0, 0), key_count_at=1)
+
 
 ON_KEYS: Final[tuple[CommandSpec[CommandCaller], ...]] = (
     CommandSpec("time", 1, (), expiry.time),
@@ -48,6 +67,9 @@ ON_KEYS: Final[tuple[CommandSpec[CommandCaller], ...]] = (
     CommandSpec("del", -2, _DELETE, keys.delete, keys=(1, -1, 1)),
     CommandSpec("unlink", -2, _DELETE, keys.delete, keys=(1, -1, 1)),
     CommandSpec("exists", -2, _GET, keys.exists, keys=(1, -1, 1)),
+    CommandSpec("rename", 3, _GET + _PUT + _DELETE, moves.rename(replaces=True), keys=(1, 2, 1)),
+    CommandSpec("renamenx", 3, _GET + _PUT + _DELETE, moves.rename(replaces=False), keys=(1, 2, 1)),
+    CommandSpec("copy", -3, _GET + _PUT, moves.copy, keys=(1, 2, 1)),
     CommandSpec("type", 2, _GET, keys.type_),
     CommandSpec("expire", -3, _PUT, expiry.expire(EX)),
     CommandSpec("pexpire", -3, _PUT, expiry.expire(PX)),
@@ -88,8 +110,9 @@ ON_KEYS: Final[tuple[CommandSpec[CommandCaller], ...]] = (
     CommandSpec("spop", -2, _GET + _PUT, collections.spop),
     CommandSpec("srandmember", -2, _GET, collections.random_members_command(Kind.SET)),
     CommandSpec("sunion", -2, _GET, collections.combine_sets_command(ior), keys=(1, -1, 1)),
-    CommandSpec("sinter", -2, _GET, collections.combine_sets_command(iand), keys=(1, -1, 1)),
-    CommandSpec("sdiff", -2, _GET, collections.combine_sets_command(isub), keys=(1, -1, 1)),
+    CommandSpec("sinter", -2, _GET, set_algebra.combine(Kind.SET, "inter"), keys=(1, -1, 1)),
+    CommandSpec("sdiff", -2, _GET, set_algebra.combine(Kind.SET, "diff"), keys=(1, -1, 1)),
+    CommandSpec("smove", 4, _GET + _PUT, moves.smove, keys=(1, 2, 1)),
     # sorted sets
     CommandSpec("zadd", -4, _PUT, sorted_sets.zadd, reads_with=({b"INCR"}, 2)),
     CommandSpec("zincrby", 4, _GET + _PUT, sorted_sets.zadd),
@@ -115,6 +138,7 @@ ON_KEYS: Final[tuple[CommandSpec[CommandCaller], ...]] = (
         "zrandmember", -2, _GET, collections.random_members_command(Kind.ZSET, b"WITHSCORES")
     ),
     CommandSpec("zscan", -3, _GET, collections.scan(Kind.ZSET)),
+    *_set_algebra_rows(),
     # lists
     CommandSpec("lpush", -3, _PUT, lists.push(at_end=False)),
     CommandSpec("rpush", -3, _PUT, lists.push(at_end=True)),

@@ -1,10 +1,13 @@
 """Runs the key operations (`CommandPlan`) of several commands as one batch, and renders replies."""
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import accumulate, chain, groupby, repeat
-from operator import itemgetter
+from operator import call, itemgetter
 from typing import Final
+
+from msgspec.structs import replace
 
 from dynamo.api.pipeline_order import PipelineOrder
 from dynamo.core.datatypes.operations import (
@@ -18,16 +21,22 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.support.error_codes import CLIENT_ERRORS
-from dynamo.errors import DynamoError, NotAtomic, OutOfSpace, QuorumError
+from dynamo.errors import DynamoError, NotAtomic, OutOfSpace, QuorumError, ScriptNeedsKeys
 from dynamo.features.redis.api.operations import (
     Done,
-    Operations,
-    Outcomes,
     Step,
+    Transaction,
     combined_error_of,
     is_read,
 )
-from dynamo.features.redis.rules.command import Atomicity, CommandPlan
+from dynamo.features.redis.rules.command import (
+    Atomicity,
+    CommandPlan,
+    KeyAccess,
+    Planner,
+    Program,
+    Words,
+)
 from dynamo.features.redis.rules.replies import NO_ARRAY, Failure, LazyArray, Reply
 from dynamo.features.redis.server.commands.command import TIMEOUT_S, RedisClient
 from dynamo.features.redis.server.failures import error_reply_for
@@ -38,14 +47,16 @@ REPLACED_BYTES_MAX: Final = 32 * 2**20
 A lock rewrites its value, so a transaction would take much longer, and need more free space.
 """
 
-_DECLINED: Final[dict[Atomicity, Reply]] = {Atomicity.WATCHED: NO_ARRAY, Atomicity.ALL_OR_NONE: 0}
-"""The reply to a conditional transaction whose condition has failed."""
+_WITHOUT_ATOMICITY: Final = (
+    "use smaller batches or, if they need not be atomic, set the database's property"
+    " independent_keys"
+)
 
 _FEATURES: Final = {
     Atomicity.PREFERRED: "an atomic command on several keys",
     Atomicity.MULTI: "without the property independent_keys, a MULTI that writes several keys",
     Atomicity.WATCHED: "a MULTI that watches or writes several keys after WATCH",
-    Atomicity.ALL_OR_NONE: "MSETNX with several keys",
+    Atomicity.REQUIRED: "a command or script that reads one key and may write another",
 }
 
 
@@ -63,12 +74,65 @@ async def run(
     parts = []
     start = 0
     for at, plan in enumerate(plans):
-        if len(plan.steps) > 1 and _needs_transaction(client, plan):
+        if plan.program is not None or (len(plan.steps) > 1 and _needs_transaction(client, plan)):
             parts.append(await _run_by_key(client, plans[start:at], input_bytes, in_order))
-            parts.append(await _run_transaction(client, plan, input_bytes, in_order))
+            if plan.program is not None:
+                parts.append(await _run_program(client, plan, input_bytes))
+            else:
+                parts.append(await _run_transaction(client, plan, input_bytes, in_order))
             start = at + 1
     last = await _run_by_key(client, plans[start:], input_bytes, in_order)
     return chain(*parts, last) if parts else last
+
+
+async def run_alone(planner: Planner, client: RedisClient, words: Words) -> Reply:
+    """Plan and run one command."""
+    [reply] = await run(client, [planner(client, words)])
+    return reply
+
+
+async def _run_program(
+    client: RedisClient, plan: CommandPlan, input_bytes: int | None
+) -> Iterable[Reply]:
+    operations = client.redis.operations
+    database = client.database
+    writes = may_write(plan)
+    if plan.atomicity is not Atomicity.PREFERRED:
+        is_atomic = True
+    else:
+        is_atomic = operations.has_transactions(database) if writes else _has_atomic_reads(client)
+    try:
+        if is_atomic:
+            operations.require_transactions(database, _FEATURES[Atomicity.REQUIRED])
+        render = await operations.run_program(
+            plan.perform,
+            plan.steps,
+            TIMEOUT_S,
+            client.memory,
+            input_bytes,
+            may_write=writes,
+            is_atomic=is_atomic,
+        )
+    except DynamoError as error:
+        error.definite |= not writes
+        render = partial(_failed_reply, client, plan, error.with_traceback(None))
+    return [NO_ARRAY] if render is None else map(call, [render])
+
+
+def _has_atomic_reads(client: RedisClient) -> bool:
+    databases = client.redis.databases
+    database = client.database
+    is_ordered = client.redis.operations.has_transactions(database)
+    return (
+        is_ordered
+        and databases.has_linearizable_reads(database)
+        and not databases.has_independent_keys(database)
+    )
+
+
+def _failed_reply(client: RedisClient, plan: CommandPlan, error: DynamoError) -> Reply:
+    client.has_failed_write |= may_write(plan)
+    return failure_reply(client, error)
 
 
 def _needs_transaction(client: RedisClient, plan: CommandPlan) -> bool:
@@ -77,7 +141,7 @@ def _needs_transaction(client: RedisClient, plan: CommandPlan) -> bool:
     if len(keys) == 1:
         return False
     databases = {Bucket(*database) for database in {key[:2] for key in keys}}
-    is_conditional = plan.atomicity in _DECLINED
+    is_conditional = plan.atomicity is Atomicity.WATCHED
     if not is_conditional and all(map(client.redis.databases.has_independent_keys, databases)):
         return False
     if all(map(client.redis.operations.has_transactions, databases)):
@@ -102,33 +166,26 @@ async def _run_transaction(
     for key, operation in plan.steps:
         by_key.setdefault(key, []).append(operation)
     steps = list(by_key.items())
-    decide = _require_every_write if plan.atomicity is Atomicity.ALL_OR_NONE else None
     may_run_by_key = _only_deletes(plan) and not _must_be_atomic(plan)
     locked_bytes_max = REPLACED_BYTES_MAX if may_run_by_key else math.inf
     try:
         for database in sorted({key[:2] for key in by_key}):
             operations.require_transactions(database, _FEATURES[plan.atomicity])
-        outcomes = await operations.run_atomic(
-            by_key, TIMEOUT_S, client.memory, input_bytes, decide, locked_bytes_max
-        )
+        transaction = Transaction(by_key, locked_bytes_max=locked_bytes_max)
+        outcomes = await operations.run_atomic(transaction, TIMEOUT_S, client.memory, input_bytes)
+    except ScriptNeedsKeys:
+        operations.record_other_keys(operation for _, operation in plan.steps)
+        return await _run_program(client, replace(plan, atomicity=Atomicity.REQUIRED), input_bytes)
     except DynamoError as error:
-        if not _must_be_atomic(plan) and _may_succeed_key_by_key(error, plan):
+        # A DEL may be too large for a transaction, or a full disk may refuse its locks.
+        if may_run_by_key and error.definite and isinstance(error, NotAtomic | OutOfSpace):
             return await _run_by_key(client, [plan], input_bytes, in_order)
+        if isinstance(error, NotAtomic) and plan.atomicity is not Atomicity.WATCHED:
+            error = NotAtomic(f"{error}; {_WITHOUT_ATOMICITY}")
         return _render_replies(client, [plan], [steps], repeat(error))
     if outcomes is None:
-        return [_DECLINED[plan.atomicity]]
+        return [NO_ARRAY]
     return _render_replies(client, [plan], [steps], map(outcomes.__getitem__, by_key))
-
-
-def _require_every_write(outcomes: Outcomes) -> Operations | None:
-    return {} if all(outcome.number for some in outcomes.values() for outcome in some) else None
-
-
-def _may_succeed_key_by_key(error: DynamoError, plan: CommandPlan) -> bool:
-    """Whether the keys do not fit in a transaction, or a full disk refuses the locks of a DEL."""
-    if isinstance(error, OutOfSpace) and error.definite:
-        return _only_deletes(plan)
-    return isinstance(error, NotAtomic)
 
 
 def _only_deletes(plan: CommandPlan) -> bool:
@@ -198,12 +255,21 @@ def combine_multi_plans(plans: Sequence[CommandPlan]) -> CommandPlan:
             len(plans), (plan.render([next(rest) for _ in plan.steps]) for plan in plans)
         )
 
+    def perform(keys: KeyAccess) -> Callable[[], Reply]:
+        renderers = [plan.perform(keys) for plan in plans]
+        return lambda: LazyArray(len(plans), map(call, renderers))
+
     steps = [step for plan in plans for step in plan.steps]
-    return CommandPlan(steps, render, Atomicity.MULTI)
+    program = None
+    if any(plan.program for plan in plans):
+        program = Program(perform, any(map(may_write, plans)))
+    return CommandPlan(steps, render, Atomicity.MULTI, program)
 
 
 def may_write(plan: CommandPlan) -> bool:
     """Whether a plan may change a key."""
+    if plan.program is not None:
+        return plan.program.may_write
     return not is_read([operation for _, operation in plan.steps])
 
 

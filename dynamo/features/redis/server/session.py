@@ -21,7 +21,7 @@ from dynamo.api.keys import KeyRequest
 from dynamo.core.datatypes.operations import Outcome
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.core.users.permissions import ANY, OF_CLUSTER, Permission, Scope
-from dynamo.errors import DynamoError, Overloaded, TooManyRequests
+from dynamo.errors import DynamoError, Overloaded, ScriptNeedsKeys, TooManyRequests
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.rules.command import CommandPlan, Words, constant_reply_plan
 from dynamo.features.redis.rules.replies import (
@@ -192,6 +192,7 @@ class RedisSession:
         self._collect_batch()
         if len(batch) == 1 == len(batch[0].steps) and not (
             self._waiting_command
+            or batch[0].program
             or self.source.wait
             or client.work_counter.is_pause_due
             or self._is_stale()
@@ -207,8 +208,8 @@ class RedisSession:
     def end_single_operation(self, *, may_send: bool) -> bytes | None:
         """Finish the operation that `begin_single_operation` started, and return its encoded reply.
 
-        Returns None if the reply is large or may not be sent yet; the caller then calls
-        `answer_next_batch`.
+        Returns None if the reply is large, may not be sent yet, or needs a transaction; the caller
+        then calls `answer_next_batch`.
         """
         client = self._client
         key_request = self._key_request
@@ -218,6 +219,8 @@ class RedisSession:
         plan = self._batch[0]
         done = self._operations.end(key_request, self.source)
         if isinstance(done, DynamoError):
+            if type(done) is ScriptNeedsKeys:
+                return None
             ((key, operation),) = plan.steps
             reply = plans.render_plan_reply(client, plan, [(key, [operation])], [done])
         else:

@@ -18,8 +18,8 @@ from dynamo.api.client_source import ClientSource
 from dynamo.api.fairness.waits import has_input_ended, wait_of
 from dynamo.core.datatypes.operations import Operation, is_plain_set
 from dynamo.core.ids import Key
-from dynamo.errors import DynamoError, OutcomeUnknown
-from dynamo.features.redis.api.operations import Operations, Outcomes
+from dynamo.errors import DynamoError, NotReady, OutcomeUnknown
+from dynamo.features.redis.api.operations import Transaction
 from dynamo.features.redis.rules.command import CommandPlan
 from dynamo.features.redis.rules.replies import Reply
 from dynamo.features.redis.server.commands.command import TIMEOUT_S, RedisClient
@@ -93,24 +93,25 @@ async def write(
     clock_s = asyncio.get_running_loop().time
     stalled_since_s = clock_s() - (source.wait.stalled_s if source.wait else 0.0)
 
-    def check_client(_outcomes: Outcomes) -> Operations | None:
+    def check_client() -> None:
         # A client that has left may have written newer values before the keys were locked.
         # Separate SETs can tell it from a half-closed connection, since their replies are sent.
         wait_of(source).record_stall(clock_s() - stalled_since_s)
-        return None if has_input_ended(source) else {}
+        if has_input_ended(source):
+            raise NotReady("the client has closed its connection")
 
     if has_input_ended(source):
         return None
     errors: dict[Key, DynamoError] = {}
     try:
         outcomes = await client.redis.operations.run_atomic(
-            operations,
+            Transaction(
+                operations, locked_bytes_max=REPLACED_BYTES_MAX, on_key_failed=errors.__setitem__
+            ),
             TIMEOUT_S,
             client.memory,
             input_bytes,
             check_client,
-            REPLACED_BYTES_MAX,
-            errors.__setitem__,
         )
     except DynamoError as error:
         return None if error.definite else [failure_reply(client, error) for _ in run]

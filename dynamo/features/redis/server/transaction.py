@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError
-from dynamo.features.redis.rules.command import Atomicity, CommandPlan, Words, constant_reply_plan
+from dynamo.features.redis.rules.command import CommandPlan, Words, constant_reply_plan
 from dynamo.features.redis.rules.replies import Failure, unsupported_error
 from dynamo.features.redis.server import plans
 from dynamo.features.redis.server.commands.command import RedisClient
@@ -50,11 +50,6 @@ class Transaction:
                 plan = command.plan(client, words)
             except (Failure, DynamoError) as error:
                 plan = constant_reply_plan(plans.failure_reply(client, error))
-            if plan.atomicity is Atomicity.ALL_OR_NONE and len(plan.steps) > 1:
-                raise unsupported_error(
-                    "the MULTI had no effect: MSETNX with several keys is not supported inside"
-                    " MULTI; send it outside the transaction, or use WATCH"
-                )
             all_plans.append(plan)
         return plans.combine_multi_plans(all_plans)
 

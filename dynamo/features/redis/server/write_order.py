@@ -25,11 +25,16 @@ class BatchFootprint(Struct):
     _keys: set[Key] = field(default_factory=set)
     _has_update: bool = False
     _has_message: bool = False
+    _has_program: bool = False
 
     def admit(self, plan: CommandPlan, *, may_publish: bool) -> bool:
         """Add a command, unless it must wait until the batch has ended. Returns whether it did."""
         keys = self._keys
         is_first = not keys
+        if self._has_program or plan.program is not None:  # its keys and messages are unknown
+            is_alone = is_first and not (self._has_program or self._has_message)
+            self._has_program = True
+            return is_alone
         is_write = False
         for key, operation in plan.steps:
             keys.add(key)

@@ -11,6 +11,7 @@ from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.levels import LOCKED_WRITES_LEVEL
 from dynamo.core.datatypes.locks import is_held_by, unpack_operations, visible_lock
 from dynamo.core.datatypes.operations import (
+    READ_KEY,
     Lock,
     Operation,
     Outcome,
@@ -70,13 +71,26 @@ _HANDOVER_PAUSES_S: Final = (0.005, 0.02)
 """An attempt that has waited for one key gives that key's last holder time to unlock the others."""
 
 
+class Decision(NamedTuple):
+    """What a transaction's `decide` wants to run, given the outcomes so far.
+
+    Attributes:
+        is_final: these are all its keys and operations. Otherwise it only needs their outcomes.
+    """
+
+    operations: Operations
+    is_final: bool
+    written_bytes: int = 0
+
+
 class Transaction(Struct, frozen=True):
     """Operations on several keys, which take effect together or not at all.
 
     Attributes:
         operations: those of each key, in order. A `CheckVersion` that fails ends the transaction.
-        decide: gets the outcomes once the keys are locked, and returns other operations for some of
-            them, or None to end the transaction. It may be called several times.
+        decide: chooses the operations, on these keys or others, given the outcomes of the previous
+            ones (rule 12). `operations` then only reads the first keys.
+        is_read_only: `decide` chooses no writes.
         read: reads keys without their coordinator. By default they are read by ordered updates.
         reserve: is told the total size of the outcomes, and raises if there is no memory for them.
         require_wanted: raises if the client has given up. It is called until the commit.
@@ -94,7 +108,7 @@ class Transaction(Struct, frozen=True):
     """
 
     operations: Operations
-    decide: Callable[[Outcomes], Operations | None] | None = None
+    decide: Callable[[Operations, Outcomes], Decision] | None = None
     read: Read | None = None
     reserve: Callable[[int], None] = lambda _size_bytes: None
     require_wanted: Callable[[], None] = lambda: None
@@ -105,6 +119,7 @@ class Transaction(Struct, frozen=True):
     on_changed: Callable[[Key], None] = lambda _key: None
     on_key_failed: Callable[[Key, DynamoError], None] | None = None
     prechecks: Operations = {}
+    is_read_only: bool = False
 
     @property
     def can_be_combined(self) -> bool:
@@ -116,11 +131,9 @@ class Transaction(Struct, frozen=True):
 
     def written_keys(self) -> list[Key]:
         """The keys that it may change."""
-        return [
-            key
-            for key, some in self.operations.items()
-            if self.decide is not None or any(map(changes_key, some))
-        ]
+        if self.decide is not None:
+            return [] if self.is_read_only else list(self.operations)
+        return [key for key, some in self.operations.items() if any(map(changes_key, some))]
 
 
 class Deadlines(NamedTuple):
@@ -160,6 +173,7 @@ class TransactionAttempt:
     """One attempt. The caller runs `prepare`, then perhaps `commit`, and always `release`.
 
     Attributes:
+        operations: those of each key, as far as `decide` has chosen them.
         has_locked_stale: it has tried to lock keys because they changed after it had read them.
     """
 
@@ -180,11 +194,14 @@ class TransactionAttempt:
         self._transaction = transaction
         self._deadlines = deadlines
         self._written_bytes = written_bytes
-        self._operations = dict(transaction.operations)
+        self.operations = dict(transaction.operations)
         self._lock = Lock(self.id, timeout_ms=ABORT_AFTER_MS)
         if self._view.level >= LOCKED_WRITES_LEVEL:
             self._lock = Lock(self.id, timeout_ms=ASK_AFTER_MS, driver=self._ctx.me)
         self._slot: Slot | None = None
+        self._needs_slot = False
+        self._busy: set[Key] = set()  # the keys that have changed between two reads
+        self._unaffected: set[Key] = set()  # the keys that a trial of their writes did not change
         self._writes: dict[Key, Sequence[Operation]] = {}  # of each key that may have the lock
         self._chosen: Operations = {}  # what the commit is to write instead
         self._versions: dict[Key, Context] = {}  # of each key that was read
@@ -219,23 +236,26 @@ class TransactionAttempt:
         self, written: Sequence[Key], contended: Collection[Key], *, locks_all: bool
     ) -> bool:
         """Rules 2 and 3. Returns False if a condition fails. Any error leaves no effect."""
-        if written and self._transaction.on_key_failed is None:
-            self._slot = await self._slots.take(written, self._request_deadline_s())
-            self._lock = self._slot.named_in(self._lock)
+        self._needs_slot = bool(written) and self._transaction.on_key_failed is None
+        if self._transaction.decide is None:
+            await self._take_slot(written)
+        else:
+            written = ()
         self._has_waited = bool(contended)
-        wanted = list(self._operations) if locks_all else written
+        wanted = list(self.operations) if locks_all else written
         locked = {*wanted, *contended}
-        await self._read([key for key in self._operations if key not in locked])
+        await self._read([key for key in self.operations if key not in locked])
         await self.lock_contended(contended)
         self._locking_began_s = self._ctx.clock_s()
         stale = [key for key in wanted if key not in contended]
         rereads_left = 0 if locked else _REREADS_MAX
         for _ in range(_VALIDATIONS_MAX):
-            if not await self._lock_and_decide(stale):
+            if not (await self._lock_all(stale) and await self._choose_writes()):
                 return False
             if not (stale := await self.validate()):
                 return True
             is_early = self._ctx.clock_s() < self.began_s + _REREADS_S_MAX
+            rereads_left = 0 if self._writes else rereads_left
             if rereads_left and (is_early or (len(stale) == 1 and not self._read_last)):
                 rereads_left -= 1
                 await self._read(stale)  # that is cheaper than locks, and delays no writer
@@ -249,8 +269,13 @@ class TransactionAttempt:
                 rereads_left = 0
         raise LockConflict("other clients keep overwriting its keys")
 
+    async def _take_slot(self, keys: Sequence[Key]) -> None:
+        if self._needs_slot and self._slot is None and keys:
+            self._slot = await self._slots.take(keys, self._request_deadline_s())
+            self._lock = self._slot.named_in(self._lock)
+
     def _with_unlocked_keys(self, stale: Iterable[Key]) -> list[Key]:
-        unlocked = (key for key in self._operations if key not in self._writes)
+        unlocked = (key for key in self.operations if key not in self._writes)
         return list(dict.fromkeys([*stale, *unlocked]))
 
     async def lock_contended(self, keys: Iterable[Key]) -> None:
@@ -258,7 +283,8 @@ class TransactionAttempt:
         for key in sorted(keys):
             await self.take_locks([key], waits=True)
 
-    async def _lock_and_decide(self, keys: Sequence[Key]) -> bool:
+    async def _lock_all(self, keys: Sequence[Key]) -> bool:
+        """Returns False if a condition has failed."""
         await self.take_locks(keys, waits=False)
         for pause_s in _HANDOVER_PAUSES_S if self._has_waited else ():
             if set(self._refusals.values()) == {Refusal.LOCKED}:
@@ -276,32 +302,85 @@ class TransactionAttempt:
             raise NotAtomic("a key holds a plain object, which cannot be part of a transaction")
         if self._refusals:
             raise LockConflict("other transactions hold its keys", sorted(self._refusals))
-        if transaction.decide is not None:
-            if (changed := transaction.decide(self.outcomes)) is None:
+        return True
+
+    async def _choose_writes(self) -> bool:
+        """Rule 12. Returns False if a condition has failed."""
+        transaction = self._transaction
+        while transaction.decide is not None:
+            decision = transaction.decide(self.operations, self.outcomes)
+            to_try, to_lock = self._adopt(decision)
+            if not (to_try or to_lock):
+                assert decision.is_final, "otherwise it needs an outcome that is not known"
+                break
+            self._read_last = ()
+            await self._read(to_try)
+            if not await self._lock_all(to_lock):
                 return False
-            changed = {key: new for key, new in changed.items() if new != self._operations[key]}
-            self._operations.update(changed)
-            if changed:
-                return await self._lock_and_decide(list(changed))
+        if len(self.operations) == 1 and not self._writes:
+            self._read_last = list(self.operations)
         chosen = transaction.choose_writes(self.outcomes) if transaction.choose_writes else None
         self._chosen = {
             key: own if chosen is None else chosen.get(key, ()) for key, own in self._writes.items()
         }
         return True
 
+    def _adopt(self, decision: Decision) -> tuple[list[Key], list[Key]]:
+        """Take over a decision's operations. Returns the keys to try, and the keys to lock."""
+        self._written_bytes = decision.written_bytes
+        asked = self.operations
+        wanted = decision.operations
+        if decision.is_final:
+            wanted = dict.fromkeys(self._writes, (READ_KEY,)) | dict(wanted)
+            self.operations = dict(wanted)
+            self.outcomes = {key: self.outcomes[key] for key in wanted if key in self.outcomes}
+        else:
+            self.operations = asked | dict(wanted)
+        to_try: list[Key] = []
+        to_lock: list[Key] = []
+        for key, operations in wanted.items():
+            before = tuple(asked.get(key, ()))
+            is_locked = key in self._writes
+            is_needed = tuple(operations) != (before if is_locked else before[: len(operations)])
+            if is_needed:
+                self._unaffected.discard(key)
+            writes = key not in self._unaffected and any(map(changes_key, operations))
+            if decision.is_final and writes and not is_locked:
+                to_lock.append(key)
+            elif is_needed:
+                cannot_try = self._needs_trial(key) and not self._lock.driver  # below level 15
+                must_lock = is_locked or key in self._busy or cannot_try
+                (to_lock if must_lock else to_try).append(key)
+        return to_try, to_lock
+
+    def _needs_trial(self, key: Key) -> bool:
+        """Whether a plain read would store writes, or wait for a lock while others are held."""
+        return bool(self._writes) or any(map(changes_key, self.operations[key]))
+
     async def _read(self, keys: Sequence[Key]) -> None:
         read = self._transaction.read
+        trial = TakeLock(self._lock, waits=not self._writes, is_trial=True)
 
         def make(key: Key) -> AnyKeyRequest:
             until_s = self._request_deadline_s()
-            if read is not None and set(map(type, self._operations[key])) == {ReadKey}:
-                return read(key, self._operations[key], until_s - self._ctx.clock_s())
-            return self._steps.update(key, self._operations[key], until_s)
+            if self._needs_trial(key):
+                return self._steps.update(key, (trial, *self.operations[key]), until_s)
+            if read is not None and set(map(type, self.operations[key])) == {ReadKey}:
+                return read(key, self.operations[key], until_s - self._ctx.clock_s())
+            return self._steps.update(key, self.operations[key], until_s)
 
         def record(key: Key, request: AnyKeyRequest) -> None:
+            version = self._versions.get(key)
             if isinstance(request, UpdateRequest):
+                is_trial = request.change.operations[0] is trial
+                if is_trial and (refusal := request.results[0].refusal):
+                    self._refusals[key] = refusal
+                elif is_trial and not request.results[0].number:
+                    self._unaffected.add(key)
+                else:
+                    self._unaffected.discard(key)
                 self._versions[key] = _version_vector(request.clock)
-                self._record_update(key, request, skipped=0)
+                self._record_update(key, request, skipped=is_trial)
             else:
                 seen, size_bytes = request.result()
                 self._versions[key] = (
@@ -309,8 +388,10 @@ class TransactionAttempt:
                     if request.is_tentative
                     else request.state.version_vector()
                 )
-                self._record(key, [seen] * len(self._operations[key]), size_bytes)
+                self._record(key, [seen] * len(self.operations[key]), size_bytes)
             self._stored_sizes.record(key, self._outcome_sizes[key])
+            if version not in (None, self._versions[key]):
+                self._busy.add(key)
 
         await self._run(keys, make, record)
 
@@ -319,13 +400,14 @@ class TransactionAttempt:
 
         A lock rewrites its value. So large values refuse at first, and are then locked in turns.
         """
+        await self._take_slot(keys)
         step = TakeLock(self._lock, waits, LARGE_BYTES)
         locked_before = self._writes.keys() & keys
         large: list[Key] = []
 
         def make(key: Key) -> AnyKeyRequest:
             until_s = self._deadlines.waits_until_s if waits else self._request_deadline_s()
-            request = self._steps.update(key, (step, *self._operations[key]), until_s)
+            request = self._steps.update(key, (step, *self.operations[key]), until_s)
             request.is_counted = key not in locked_before and step.bytes_max is not None
             self._writes[key] = ()
             return request
@@ -338,7 +420,7 @@ class TransactionAttempt:
                 self._writes[key] = (
                     unpack_operations(taken.packed)
                     if taken.packed
-                    else list(filter(changes_key, self._operations[key]))
+                    else list(filter(changes_key, self.operations[key]))
                 )
                 self._record_update(key, request, skipped=1)
                 return
@@ -384,7 +466,7 @@ class TransactionAttempt:
         began_s = self._ctx.clock_s()
         skipped = self._locks_that_the_commit_validates() or self._read_last
         await self._run(
-            [key for key in self._operations if key not in skipped],
+            [key for key in self.operations if key not in skipped],
             lambda key: self._steps.read_majority(key, self._request_deadline_s()),
             check,
         )
@@ -399,7 +481,7 @@ class TransactionAttempt:
         """The generations of the transaction's buckets that have ever been flushed."""
         if not (known := self._view.generations.known):
             return set()
-        buckets = {key[:2] for key in self._operations}
+        buckets = {key[:2] for key in self._transaction.operations}
         prefixes = (encode_bucket(Bucket(*bucket)) for bucket in buckets)
         return {known[prefix] for prefix in prefixes if prefix in known}
 
@@ -410,7 +492,7 @@ class TransactionAttempt:
         lock. A flush removes all locks of its bucket, so one key of each bucket is enough to detect
         it. With a single bucket none is needed, since the flush may follow the transaction.
         """
-        last_of_bucket = {key[:2]: key for key in self._operations}
+        last_of_bucket = {key[:2]: key for key in self.operations}
         if not any(self._chosen.values()) or REDIS_TYPE in dict(last_of_bucket.keys()):
             return ()
         if len(last_of_bucket) == 1:
@@ -546,8 +628,6 @@ class TransactionAttempt:
 
     async def release(self) -> None:
         """Remove the locks of an attempt that certainly has not committed, and never will."""
-        if self._slot is not None:
-            self._slots.put_back(self._slot)
         if self._writes:
             unlock = (ReleaseLock(self.id),)
             clock_s = self._ctx.clock_s
@@ -558,6 +638,8 @@ class TransactionAttempt:
                 sizes=self._stored_sizes,
                 stops_at_error=False,
             )
+        if self._slot is not None:  # only now, or a waiter for these locks could abort its next use
+            self._slots.put_back(self._slot)
 
 
 def _version_vector(clock: bytes) -> Context:

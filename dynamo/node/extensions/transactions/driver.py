@@ -5,6 +5,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
+from dynamo.core.datatypes.operations import READ_KEY
 from dynamo.core.ids import Key
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.context import NodeContext
@@ -62,6 +65,10 @@ class TransactionDriver:
                 self.conflict_count += 1
                 reason = conflict.reason
                 locks_all |= attempt.has_locked_stale
+                if transaction.decide is not None:  # the next attempt begins with the known keys
+                    found = dict.fromkeys(attempt.operations, (READ_KEY,))
+                    operations = found | dict(transaction.operations)
+                    transaction = replace(transaction, operations=operations)
                 if conflict.keys:
                     # Transactions on the same keys then all queue for the first of them.
                     contended.update(conflict.keys[:_FIRST_KEYS_MAX], [min(transaction.operations)])
@@ -75,7 +82,8 @@ class TransactionDriver:
                 await asyncio.sleep(PAUSE_S_MIN)
             finally:
                 if not _is_cancelled():
-                    await attempt.release()
+                    with self._services.liveness.answering(attempt.id, attempt.is_progressing):
+                        await attempt.release()
         timed_out = DeadlineExceeded(f"the transaction timed out: {reason}", definite=True)
         batch.fail_unless_separable(timed_out)
         return False

@@ -24,6 +24,8 @@ from dynamo.node.part import Part
 from dynamo.node.requests.sources import TASK_SOURCE
 
 KEYS_MAX: Final = 2**14
+"""The most keys that a transaction may write. Only the size of its request limits its reads."""
+
 BYTES_MAX: Final = 16 * 2**20
 """The size limit for a transaction's writes."""
 
@@ -75,9 +77,9 @@ class TransactionQueue(Part):
             RequestError: unless the error is `definite`, all of its writes take effect or none.
         """
         operations = transaction.operations
-        if len(operations) > KEYS_MAX:
-            raise NotAtomic(f"a transaction can use at most {KEYS_MAX} keys, got {len(operations)}")
         written = transaction.written_keys()
+        if len(written) > KEYS_MAX:
+            raise NotAtomic(f"a transaction can write at most {KEYS_MAX} keys, got {len(written)}")
         size_bytes = sum([len(key.key) + len(pack(operations[key])) for key in written])
         if size_bytes > self._bytes_max:
             raise NotAtomic(

@@ -99,11 +99,12 @@ class CommandCatalogue:
 
 def key_arguments_of(row: CommandSpec[Any], words: Words) -> Words:
     """The words of a command that are keys."""
+    first, last, step = _key_positions(row)
+    keys = list(words[first : last + 1 or None : step]) if step else []
     if at := _numkeys_index(row):
         count = max(parse_number(words[at]) or 0, 0)
-        return words[at + 1 :][:count]
-    first, last, step = _key_positions(row)
-    return words[first : last + 1 or None : step] if step else []
+        keys += words[at + 1 :][:count]
+    return keys
 
 
 def _numkeys_index(row: CommandSpec[Any]) -> int:

@@ -1,4 +1,4 @@
-"""RENAME, and the commands on whole databases: SCAN, KEYS, DBSIZE, FLUSHDB, FLUSHALL."""
+"""The commands on whole databases: SCAN, KEYS, DBSIZE, FLUSHDB, FLUSHALL."""
 
 from functools import partial
 
@@ -7,15 +7,7 @@ from dynamo.features.redis.rules.command import SYNTAX, Words
 from dynamo.features.redis.rules.keys import parse_cursor, parse_scan_options
 from dynamo.features.redis.rules.patterns import GlobPattern
 from dynamo.features.redis.rules.replies import OK, Failure, Reply
-from dynamo.features.redis.server.commands.command import TIMEOUT_S, RedisClient
-
-
-async def rename(client: RedisClient, words: Words) -> Reply:
-    """RENAME key newkey."""
-    old = client.key(words[1])
-    new = client.key(words[2])
-    await client.redis.databases.rename(old, new, TIMEOUT_S, client.memory)
-    return OK
+from dynamo.features.redis.server.commands.command import RedisClient
 
 
 async def scan(client: RedisClient, words: Words) -> Reply:

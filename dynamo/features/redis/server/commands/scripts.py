@@ -1,14 +1,23 @@
-"""EVAL and its relatives. `features/redis/rules/scripts.py` says what a script does to its key."""
+"""EVAL and its relatives. `features/redis/rules/scripts.py` says what a script does to its keys."""
 
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from typing import Final
 
 from dynamo.api.pipeline_order import earlier_write_failed_error
-from dynamo.core.datatypes.operations import Outcome, Result, Script
+from dynamo.core.datatypes.operations import READ_KEY, Outcome, Result, Script
+from dynamo.core.ids import Key
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import Overloaded
-from dynamo.features.redis.rules.command import SYNTAX, CommandPlan, Words, parse_integer
-from dynamo.features.redis.rules.replies import OK, EncodedReply, Failure, Reply, unsupported_error
+from dynamo.features.redis.rules.command import (
+    SYNTAX,
+    Atomicity,
+    CommandPlan,
+    Program,
+    Words,
+    parse_integer,
+)
+from dynamo.features.redis.rules.replies import OK, EncodedReply, Failure, Reply
 from dynamo.features.redis.rules.scripts import NOT_COMPILED
 from dynamo.features.redis.server.commands.command import TIMEOUT_S, RedisClient
 from dynamo.features.redis.server.plans import failure_reply
@@ -31,15 +40,13 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
         raise Failure("NOSCRIPT No matching script. Please use EVAL.")
     keys = tuple(words[3 : 3 + count])
     arguments = tuple(words[3 + count :])
-    if len(set(keys)) > 1:
-        raise unsupported_error(
-            "a script can access only one key, because keys are stored on different nodes; use the"
-            " fields of a single hash instead"
-        )
-    if keys and not keys[0]:
-        raise unsupported_error(
-            "the key in KEYS is empty; specify a key, or pass 0 as the number of keys"
-        )
+    operations = client.redis.operations
+    is_ordered = operations.has_transactions(client.database)
+    if keys:
+        is_program = len(set(keys)) > 1 or not keys[0]
+        is_program |= is_ordered and operations.has_used_other_keys(source)
+    else:
+        is_program = is_ordered
     on_keys = client.api.logins.granted_permissions(
         client.credentials, _KEY_PERMISSIONS, client.database
     )
@@ -48,7 +55,9 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         try:
-            result = outcomes[0] if keys else scripts.run_without_key(script, client.work_counter)
+            result = (
+                outcomes[0] if outcomes else scripts.run_without_key(script, client.work_counter)
+            )
         except Overloaded as error:
             return failure_reply(client, error)
         assert isinstance(result, Result), "a script is an update"
@@ -61,7 +70,14 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
             client.publish(channel, message)
         return EncodedReply(result.packed)
 
-    return CommandPlan([(client.key(keys[0]), script)] if keys else (), render)
+    if not is_program:
+        return CommandPlan([(client.key(keys[0]), script)] if keys else (), render)
+    database = Key(*client.database, b"")
+    program = Program(
+        lambda access: partial(render, [access.apply(database, script)]), not script.is_read_only
+    )
+    declared = [(client.key(name), READ_KEY) for name in keys if name]
+    return CommandPlan(declared, render, Atomicity.REQUIRED, program)
 
 
 def prefetch_script(

@@ -1,12 +1,16 @@
 """The table of all supported commands, and the error messages for well-known unsupported ones."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
+from operator import iand, isub
 from typing import Final, TypeAlias
 
 from msgspec.structs import astuple, replace
 
 from dynamo.core.users.permissions import Permission
+from dynamo.features.redis.rules.collections import combine_sets_command
 from dynamo.features.redis.rules.command import (
+    CommandCaller,
     CommandSpec,
     Words,
     constant_reply_plan,
@@ -15,6 +19,7 @@ from dynamo.features.redis.rules.command import (
 from dynamo.features.redis.rules.keys import memory_usage
 from dynamo.features.redis.rules.replies import Failure, quote_argument, unsupported_error
 from dynamo.features.redis.rules.table import ON_KEYS
+from dynamo.features.redis.server import plans
 from dynamo.features.redis.server.commands import (
     clients,
     handshake,
@@ -23,7 +28,6 @@ from dynamo.features.redis.server.commands import (
     pops,
     scripts,
     sentinel,
-    sets,
     slowlog,
     subscriptions,
     watching,
@@ -64,6 +68,17 @@ _OBSERVE: Final = (Permission.OBSERVE,)
 _OPERATE: Final = (Permission.OPERATE,)
 
 _CATALOGUE: Final = CommandCatalogue(lambda: COMMANDS)
+
+_IN_MULTI: Final = {"sinter": combine_sets_command(iand), "sdiff": combine_sets_command(isub)}
+"""These plans need no `Program`, so their MULTI also works in a database without transactions."""
+
+
+def _command_on_keys(row: CommandSpec[CommandCaller]) -> Command:
+    command = Command(*astuple(row))
+    if row.plan is not None and row.name in _IN_MULTI:
+        return replace(command, plan=_IN_MULTI[row.name], run=partial(plans.run_alone, row.plan))
+    return replace(command, run=pops.pop_runner_for(row))
+
 
 COMMANDS: Final[tuple[Command, ...]] = (
     Command("hello", -1, _ANYONE, run=handshake.hello, changes_connection=True),
@@ -115,10 +130,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("punsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=True)),
     # keys
     Command("memory|usage", -3, _GET, memory_usage, keys=(2, 2, 1)),
-    *(
-        replace(Command(*astuple(row)), run=sets.RUNNERS.get(row.name) or pops.pop_runner_for(row))
-        for row in ON_KEYS
-    ),
+    *map(_command_on_keys, ON_KEYS),
     # scripts
     Command("eval", -3, _SCRIPT, scripts.evaluate),
     Command("eval_ro", -3, _SCRIPT, scripts.evaluate),
@@ -128,8 +140,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("script|exists", -3, _SCRIPT, run=scripts.exists),
     Command("script|kill", 2, _SCRIPT, scripts.kill),
     Command("script|flush", -2, _SCRIPT + _DELETE, run=scripts.flush, is_for_all=True),
-    # two keys, and whole databases
-    Command("rename", 3, _GET + _PUT + _DELETE, run=keys.rename, keys=(1, 2, 1)),
+    # whole databases
     Command("scan", -2, _LIST, run=keys.scan, reads_with=({b"TYPE"}, 2)),
     Command("keys", 2, _LIST, run=keys.keys),
     Command("dbsize", 1, _LIST, run=keys.dbsize),
@@ -137,14 +148,9 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("flushall", -1, _LIST + _DELETE, run=keys.flush, is_for_all=True),
 )
 
-_APART: Final = "keys are stored on different nodes, so multi-key commands cannot be atomic"
-
 _REFUSED: Final = {
     "function fcall fcall_ro": "Redis functions are not available; use EVAL",
-    "renamenx smove copy move swapdb": f"{_APART}; write the new key, and then delete the old one",
-    "sintercard sunionstore sinterstore sdiffstore": (
-        f"{_APART}; use the read-only SUNION, SINTER or SDIFF"
-    ),
+    "move swapdb": "a command works within one database; use RENAME or COPY with a key prefix",
     "xadd xread xreadgroup xgroup xack xrange xrevrange xlen xdel xtrim xinfo xpending xclaim"
     " xautoclaim xsetid": (
         "streams are not available, because this store does not track what each consumer has read;"
@@ -154,9 +160,7 @@ _REFUSED: Final = {
         "shard channels are specific to Redis Cluster; use SUBSCRIBE and PUBLISH, which send"
         " messages only to nodes that have a subscriber"
     ),
-    "zunionstore zinterstore zdiffstore zrangestore zunion zinter zintercard zdiff": (
-        f"{_APART}; read each key with ZRANGE"
-    ),
+    "zrangestore": "use ZRANGE and ZADD in a script",
     "wait waitaof save bgsave bgrewriteaof": (
         "writes are already acknowledged only after a quorum of replicas has stored them"
     ),

@@ -57,7 +57,7 @@ def with_ordered_reads(plan: CommandPlan, watched: WatchedKeys) -> CommandPlan:
     """
     versions = watched.versions or {}
     keys = [key for key, operation in plan.steps if key in versions and type(operation) is ReadKey]
-    return _with_version_checks(plan, dict.fromkeys(keys)) if keys else plan
+    return _with_version_checks(plan, dict.fromkeys(keys)) if keys and not plan.program else plan
 
 
 def plan_watched_exec(plan: CommandPlan, watched: WatchedKeys, now_s: float) -> CommandPlan:

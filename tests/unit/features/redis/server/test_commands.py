@@ -52,7 +52,7 @@ async def test_fuzzed_input_causes_no_internal_errors(caplog):
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
-@pytest.mark.parametrize("name", ["FCALL", "XADD", "SUNIONSTORE", "SPUBLISH", "WAIT"])
+@pytest.mark.parametrize("name", ["FCALL", "XADD", "SWAPDB", "SPUBLISH", "WAIT"])
 async def test_unsupported_commands_are_rejected_with_reason(name):
     async with front_end() as at:
         assert (await at.client.ask(name, "k", 1)).startswith(f"UNSUPPORTED {name} is not ")

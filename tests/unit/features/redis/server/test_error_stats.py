@@ -4,7 +4,7 @@ from dynamo.core.reports.health_summary import Severity
 from dynamo.features.redis.server.error_stats import CODES_MAX, LOGGED_REFUSALS_MAX, ErrorStats
 from tests.support.redis_client import front_end
 
-TWO_KEYS = ("EVAL", "return 1", 2, "a", "b")
+TOO_LONG = ("EVAL", "return 1".ljust(2**15 + 1), 1, "k")
 
 
 def refusals(caplog):
@@ -15,8 +15,8 @@ async def test_errors_are_counted_by_code_including_multi_and_scripts():
     async with front_end() as at:
         for command in [
             *[("SET", "k", "-ERR " * 100), ("GET", "k"), ("MGET", "k", "k"), ("LPOP", "k")],
-            *[("MULTI",), ("GET", "k"), TWO_KEYS, ("INCR", "k"), ("EXEC",)],
-            ("EVAL", "return redis.pcall('get', 'other')", 1, "k"),
+            *[("MULTI",), ("GET", "k"), TOO_LONG, ("INCR", "k"), ("EXEC",)],
+            ("EVAL", "return redis.pcall('wait', 1, 1)", 1, "k"),
             ("XADD", "events"),
         ]:
             await at.client.ask(*command)
@@ -31,7 +31,7 @@ async def test_errors_are_counted_by_code_including_multi_and_scripts():
 
 async def test_first_rejection_per_command_is_logged_without_arguments(caplog):
     async with front_end() as at:
-        commands = 2 * [("PING",), ("FROB", "secret"), TWO_KEYS, ("WATCH", ""), ("GET",)]
+        commands = 2 * [("PING",), ("FROB", "secret"), TOO_LONG, ("WATCH", ""), ("GET",)]
         at.client.send(*commands)
         for _ in commands:
             await at.client.read()
@@ -44,7 +44,7 @@ async def test_first_rejection_per_command_is_logged_without_arguments(caplog):
 async def test_rejections_add_warning_without_changing_health_status():
     async with front_end() as at:
         before = (await at.node.reports.health()).verdict
-        await at.client.ask(*TWO_KEYS)
+        await at.client.ask(*TOO_LONG)
         after = (await at.node.reports.health()).verdict
         assert (after.tone, after.also[:-1]) == (before.tone, before.also)
         assert after.also[-1].tone is Severity.WARN

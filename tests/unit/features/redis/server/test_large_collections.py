@@ -47,7 +47,7 @@ async def test_whole_set_commands_are_rejected_only_above_limit():
         await at.client.ask("SADD", "k", *NAMES)
         for words in ("SMEMBERS", "k"), ("SUNION", "k"), ("SRANDMEMBER", "k", -81):
             assert (await at.client.ask(*words)).code == "UNSUPPORTED"
-        assert "RENAME" in await at.client.ask("RENAME", "k", "new")
+        assert "must be copied" in await at.client.ask("RENAME", "k", "new")
         await at.client.pipeline(("SREM", "k", *NAMES[80:]), ("RENAME", "k", "new"))
         assert await at.client.ask("SMEMBERS", "new") == sorted(map(str.encode, NAMES[:80]))
 

@@ -167,14 +167,6 @@ async def test_update_waiting_for_script_is_applied_once(length):
         assert replies[-2:] == [[b"0", length, 1], length]
 
 
-async def test_cross_key_move_and_multi_key_pop_in_transaction_are_unsupported():
-    async with front_end() as at:
-        await at.client.ask("RPUSH", "a", 1)
-        assert (await at.client.ask("BLMOVE", "a", "b", "LEFT", "LEFT", 0)).code == "UNSUPPORTED"
-        *_, (refusal,) = await at.client.pipeline(("MULTI",), ("BLPOP", "a", "b", 0), ("EXEC",))
-        assert [refusal.code, await at.client.ask("LLEN", "a")] == ["UNSUPPORTED", 1]
-
-
 @pytest.mark.parametrize("length", [3, 3000])
 async def test_list_in_sloppy_database_is_readable_but_not_modifiable(length):
     async with front_end() as at:

@@ -8,6 +8,7 @@ from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.features.redis.api import scripts
+from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.api.services import RedisServices
 from tests.support.redis_client import front_end
 
@@ -54,8 +55,7 @@ async def test_oldest_scripts_are_evicted_from_cluster_and_cache(monkeypatch):
 @pytest.mark.parametrize(
     ("rest", "code"),
     [
-        ("redis.pcall('set', 'other', 1)", "UNSUPPORTED"),
-        ("pcall(redis.call, 'mset', KEYS[1], 1, 'other', 1)", "UNSUPPORTED"),
+        ("redis.call('set', 'other', 1) error('no')", "ERR"),
         ("redis.pcall('spublish', 'channel', 1)", "UNSUPPORTED"),
         ("redis.pcall('keys', '*')", "UNSUPPORTED"),
         ("while true do redis.call('append', KEYS[1], ('x'):rep(1e6)) end", "UNSUPPORTED"),
@@ -75,20 +75,25 @@ async def test_failed_script_is_rolled_back_but_multi_continues(rest, code):
         assert await at.client.pipeline(("TTL", "k"), ("EXISTS", "other")) == [-1, 0]
 
 
-async def test_script_accepts_at_most_one_key():
+async def test_merging_database_runs_only_scripts_on_at_most_one_key():
     async with front_end() as at:
+        await at.node.bucket_properties.change(DATABASES[0], {"sloppy_quorum": True})
         assert await at.client.ask("EVAL", COUNT, 2, "k", "k", 1) == 1
         assert await at.client.ask("EVAL", "return #redis.call('time')", 0) == 2
         refused = await at.client.pipeline(
             ("EVAL", COUNT, 2, "k", "other", 1),
             ("EVAL", "return redis.call('incr', 'k')", 0),
-            ("EVAL", COUNT.ljust(2**15 + 1), 1, "k", 1),
-            ("SCRIPT", "LOAD", COUNT.ljust(2**15 + 1)),
+            ("EVAL", "redis.call('incr', KEYS[1]) redis.pcall('incr', 'other')", 1, "k"),
         )
-        assert {reply.code for reply in refused} == {"UNSUPPORTED"}
+        assert all(reply.code == "UNSUPPORTED" and "strict majority" in reply for reply in refused)
         assert await at.client.ask("GET", "k") == b"1"
-        assert "only one key" in await at.client.ask("EVAL", COUNT, 2, "", "k", 1)
-        assert "KEYS is empty" in await at.client.ask("EVAL", COUNT, 2, "", "", 1)
+
+
+async def test_source_of_a_script_is_limited():
+    async with front_end() as at:
+        source = COUNT.ljust(2**15 + 1)
+        refused = await at.client.pipeline(("EVAL", source, 1, "k", 1), ("SCRIPT", "LOAD", source))
+        assert {reply.code for reply in refused} == {"UNSUPPORTED"}
 
 
 async def test_script_is_limited_by_user_grants():

@@ -69,7 +69,7 @@ async def test_msetnx_sets_all_keys_or_none():
     async with front_end() as at:
         assert await at.client.ask("MSETNX", "a", 1, "b", 1) == 1
         assert await at.client.ask("MSETNX", "c", 2, "b", 2) == 0
-        assert (await executed(at.client, ("MSETNX", "c", 2, "d", 2))).code == "UNSUPPORTED"
+        assert await executed(at.client, ("SET", "d", 1), ("MSETNX", "c", 2, "d", 2)) == ["OK", 0]
         assert await at.client.ask("MGET", "a", "b", "c") == [b"1", b"1", None]
 
 
@@ -80,13 +80,14 @@ async def test_aborted_transaction_does_not_change_a_watched_version():
         assert await executed(at.client, ("INCR", "a")) == [2]
 
 
-async def test_only_a_multi_is_refused_beyond_the_key_limit(monkeypatch):
+async def test_only_reads_and_deletes_run_beyond_the_key_limit(monkeypatch):
     monkeypatch.setattr(queue, "KEYS_MAX", KEYS_MAX)
     names = range(KEYS_MAX + 1)
     mset = ("MSET", *[word for name in names for word in (name, "x")])
     async with front_end() as at:
         assert str(KEYS_MAX) in await executed(at.client, mset)
-        assert await at.client.ask(*mset) == "OK"
+        assert "independent_keys" in await at.client.ask(*mset)
+        assert await at.client.pipeline(mset[:-2], ("SET", *mset[-2:])) == ["OK", "OK"]
         assert await at.client.ask("MGET", *names) == [b"x"] * len(names)
         assert await at.client.ask("DEL", *names) == len(names)
 
