@@ -130,6 +130,9 @@ class Draft(ListEditor):
                 old = self._packed_string()
                 return Result(self._delete(), old) if old else Result()
             case Add(kind, members, path):
+                if self._skips_redundant_writes:
+                    present = self._find(kind, path).children
+                    members = tuple([name for name in members if name not in present])
                 added = Presence(*self.dot)
                 return Result(
                     self._put(kind, path, {name: ContentNode((added,)) for name in members})

@@ -93,6 +93,14 @@ class ContentEditor:
         """Whether no expired content is stored, and no entry expires before the key does."""
         return not self.expired and self._ending is _no_early_expiry
 
+    @property
+    def _skips_redundant_writes(self) -> bool:
+        """Whether a member that is added again keeps its dot, and the key its WATCH version.
+
+        Unless updates are ordered, it needs a new dot to survive a concurrent removal.
+        """
+        return self.update_context.is_ordered and self.has_one_incarnation
+
     def replace_members(self, kind: Kind, members: ChunkedMembers) -> None:
         """Replace all members.
 
@@ -235,6 +243,12 @@ class ContentEditor:
     def _add_scores(self, adding: AddScores) -> Result:
         members = self._find(Kind.ZSET).children
         new, result = sorted_sets.compute_zadd(members, adding, self.dot, self._ending)
+        if self._skips_redundant_writes:
+            new = {
+                name: node
+                for name, node in new.items()
+                if (old := members.get(name)) is None or old.score != node.score
+            }
         # Remove expired scores too: a late TTL extension would revive them as concurrent writes.
         if not adding.increments:
             self._remove_expired(Kind.ZSET, (), new)
