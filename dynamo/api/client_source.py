@@ -27,6 +27,7 @@ class ClientSource:
         has_more_input: whether the client has sent anything after its current request.
         is_body_arriving: whether the current request has been received only in part.
         input_ended_s: when the event loop reported that the client had closed its side.
+        has_closed_at_once: a Redis client has closed its side directly after its last command.
         resumed_reading_s: when the front end last resumed reading after a pause.
         progressed_s: when a command of a Redis batch last finished while others were still to run.
         wait: the delay of the input that is not answered yet; None if nothing has had to wait.
@@ -47,6 +48,7 @@ class ClientSource:
         "check_write",
         "credentials",
         "descriptor",
+        "has_closed_at_once",
         "has_command_started",
         "has_more_input",
         "input_ended_s",
@@ -75,6 +77,7 @@ class ClientSource:
         self.has_more_input: Callable[[], bool] = _never
         self.is_body_arriving: Callable[[], bool] = _never
         self.input_ended_s = math.inf
+        self.has_closed_at_once = False
         self.resumed_reading_s = -math.inf
         self.progressed_s = -math.inf
         self.wait: RequestWait | None = None

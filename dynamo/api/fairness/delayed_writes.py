@@ -11,7 +11,8 @@ written through another node. The decision depends on what the node can see of t
 3. TCP does not distinguish a client that has closed its connection from one that has only finished
    sending (`nc -N`). The write starts only if the sum of all waits is too short to notice.
 4. After a reset, the write never starts. Nor does it after a close that has come well after the
-   last request, because a client that has only finished sending says so at once.
+   last request, because a client that has only finished sending says so at once. A Redis
+   client that has closed at once remains in case 3, even if a reply then provokes a reset.
 
 A write that reads its key first is checked again after that read, which may have found what the
 client wrote after giving up. In case 3, the write then depends on the times of the values that were

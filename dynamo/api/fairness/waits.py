@@ -47,6 +47,7 @@ class WaitingClient(Protocol):
     has_more_input: Callable[[], bool]
     is_body_arriving: Callable[[], bool]
     input_ended_s: float
+    has_closed_at_once: bool
     resumed_reading_s: float
     check_write: Callable[[], None] | None
     wait: "RequestWait | None"
@@ -128,6 +129,8 @@ class RequestWait:
         transport = client.transport
         if transport is None:
             return Presence.OPEN
+        if client.has_closed_at_once:
+            return Presence.ENDED  # a reset only shows that it does not read the responses
         if has_input_ended(client):
             if (
                 client.descriptor >= 0
@@ -142,7 +145,7 @@ class RequestWait:
             return Presence.OPEN  # the write is checked again after its last byte
         # The socket can be empty for a moment while input that was held back is still on its way.
         was_held_back = client.resumed_reading_s >= self._delayed_since_s
-        if _has_unread_input(client, transport) or (was_held_back and client.has_more_input()):
+        if has_unread_input(client, transport) or (was_held_back and client.has_more_input()):
             return Presence.UNKNOWN
         return Presence.OPEN
 
@@ -264,9 +267,7 @@ class RequestWait:
         client = self._client
         transport = client.transport
         if transport is not None and (
-            transport.is_closing()
-            or client.has_more_input()
-            or _has_unread_input(client, transport)
+            transport.is_closing() or client.has_more_input() or has_unread_input(client, transport)
         ):
             return
         client.wait = None
@@ -327,7 +328,7 @@ def record_stall_before_response(client: WaitingClient, stalled_s: float) -> Non
         wait.on_response()
 
 
-def _has_unread_input(client: WaitingClient, transport: asyncio.Transport) -> bool:
+def has_unread_input(client: WaitingClient, transport: asyncio.Transport) -> bool:
     """Whether input may be waiting in the socket, or in the buffers of a paused TLS transport."""
     return not transport.is_reading() or (client.descriptor >= 0 and is_readable(client.descriptor))
 

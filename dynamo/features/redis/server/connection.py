@@ -3,6 +3,9 @@
 Many clients send a whole pipeline before they read a reply, and send it again if that takes too
 long. So input is read ahead of the running command, up to a limit. While a client does not read, no
 command is run, but its input is still read; otherwise both sides would deadlock.
+
+A close that directly follows the input does not cancel it, although the replies are lost: a program
+may exit without reading them. It counts as a half-close (`api/fairness/delayed_writes.py`).
 """
 
 import asyncio
@@ -15,6 +18,7 @@ from typing import Final, Protocol, cast
 from dynamo.api.api import Api
 from dynamo.api.fairness.waits import (
     has_input_ended,
+    has_unread_input,
     record_stall_before_response,
     record_wait_behind_request,
     wait_of,
@@ -33,6 +37,7 @@ from dynamo.features.redis.server.commands.command import (
 )
 from dynamo.features.redis.server.input_memory import InputMemory
 from dynamo.features.redis.server.session import RedisSession
+from dynamo.http.server.input_ages import InputAges, InputPeriod
 from dynamo.net.writer import PIECE_BYTES, PacedWriter
 
 log = logging.getLogger(__name__)
@@ -62,6 +67,7 @@ class ConnectionRegistry(Protocol):
     """
 
     tasks: set[asyncio.Task[None]]
+    input_ages: InputAges
     is_draining: bool
     is_stopped: bool
 
@@ -97,6 +103,7 @@ class RedisConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._counted_bytes = 0  # buffered input that is charged to the node-wide limit
         self._pipelined_s: float | None = None  # since when input waits behind a running command
+        self._last_input: InputPeriod | None = None  # of the last input that had to wait
         self._is_idle = False  # the task waits for the next command, and for nothing else
         self._has_key_request = self._is_wake_due = self._is_broken = False
         self._is_paused = self._has_ended = self._is_over_limit = False
@@ -155,6 +162,8 @@ class RedisConnection(asyncio.Protocol):
                     return
             if self._has_key_request and self._pipelined_s is None and session.has_input:
                 self._pipelined_s = self._loop.time()
+            ages = self._clients.input_ages
+            self._last_input = ages.current or ages.begin_period()
             self._wake()
 
     def _on_done(self, _key_request: object) -> None:
@@ -188,16 +197,29 @@ class RedisConnection(asyncio.Protocol):
         self._has_ended = True
         self._wake()
         if self._session is not None:
+            self._session.source.has_closed_at_once = self._has_just_received_input()
             self._api.gate.on_end_of_input(self._session.source)
         # Stay half open to answer the commands already received. TLS does not support that.
         return self._session is not None and self._transport.can_write_eof()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        source = self._session.source if self._session else None
+        if source and not self._has_just_received_input():
+            source.has_closed_at_once &= not self._writer.is_blocked
+        elif source and exc and not (self._has_ended or (source.wait and source.wait.has_waiters)):
+            self.eof_received()  # a close arrives as a reset if the client has unread replies
         self._has_ended = True
         self._writer.discard()
         self._set_timer(None)
-        self._clients.remove(self)
+        if source and source.has_closed_at_once and self._task is not None:
+            self._task.add_done_callback(lambda _: self._clients.remove(self))
+        else:
+            self._clients.remove(self)
         self._wake()
+
+    def _has_just_received_input(self) -> bool:
+        is_recent = self._last_input is not None and not self._last_input.is_old
+        return is_recent and not self._freezes.has_just_stalled()
 
     def pause_writing(self) -> None:
         self._writer.pause()
@@ -211,12 +233,21 @@ class RedisConnection(asyncio.Protocol):
         self._wake()
 
     def advance(self) -> None:
-        """Begin the shutdown: close between two commands, or else after `SHUTDOWN_GRACE_S`."""
+        """Begin the shutdown: close between two commands.
+
+        After `SHUTDOWN_GRACE_S`, the remaining commands are rejected. If they got no reply, the
+        client could send its whole pipeline again, including the part that has taken effect.
+        """
         if self._session is None:
             self._writer.close()
         self.client.is_node_stopping = True
-        self._loop.call_later(SHUTDOWN_GRACE_S, self.close_gracefully)
+        self._loop.call_later(SHUTDOWN_GRACE_S, self._end_grace_period)
         self._wake()
+
+    def _end_grace_period(self) -> None:
+        if self._session is not None:
+            self._session.is_stopped = True
+            self._wake()
 
     def close_gracefully(self) -> None:
         """Answer the commands that have begun, and close."""
@@ -225,6 +256,8 @@ class RedisConnection(asyncio.Protocol):
 
     def abort(self) -> None:
         """Close at once, and cancel the commands in progress."""
+        if self._clients.is_stopped and self._session and self._session.has_unanswered_commands:
+            self._send(self._session.reject_commands())
         self._transport.abort()
         if self._task is not None:
             self._task.cancel()
@@ -279,7 +312,11 @@ class RedisConnection(asyncio.Protocol):
         session.source.bind_to_task()
         self._totals.clients[client.number] = client, partial(self._backlog, session)
         try:
-            while not (self._is_broken or self._transport.is_closing()):
+            while not self._is_broken:
+                if self._transport.is_closing():
+                    await asyncio.sleep(0)  # lets `connection_lost` classify a reset
+                    if not session.source.has_closed_at_once:
+                        break
                 if not session.has_unanswered_commands and (
                     client.is_closing or self._is_over_limit
                 ):
@@ -320,6 +357,10 @@ class RedisConnection(asyncio.Protocol):
         commands.
         """
         is_new = self._api.stopwatch_s() < self.client.socket.connected_s + SHUTDOWN_GRACE_S
+        if has_unread_input(session.source, self._transport):
+            return False
+        if session.is_stopped:
+            return not session.has_more_input()
         return session.is_between_commands and (self._clients.is_stopped or not is_new)
 
     async def _answer_batch(self, session: RedisSession) -> None:

@@ -15,13 +15,16 @@ counts only keys, and if overload forces such a refusal, the connection is close
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from dynamo.api.keys import KeyRequest
 from dynamo.core.datatypes.operations import Outcome
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.core.users.permissions import ANY, OF_CLUSTER, Permission, Scope
-from dynamo.errors import DynamoError, Overloaded, ScriptNeedsKeys, TooManyRequests
+from dynamo.errors import DynamoError, NotReady, Overloaded, ScriptNeedsKeys, TooManyRequests
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.rules.command import CommandPlan, Words, constant_reply_plan
 from dynamo.features.redis.rules.replies import (
@@ -34,7 +37,7 @@ from dynamo.features.redis.rules.replies import (
 )
 from dynamo.features.redis.server import output, plans, set_runs
 from dynamo.features.redis.server.activity import Call
-from dynamo.features.redis.server.commands import slowlog, subscriptions, watching
+from dynamo.features.redis.server.commands import handshake, slowlog, subscriptions, watching
 from dynamo.features.redis.server.commands.command import TIMEOUT_S, RedisClient
 from dynamo.features.redis.server.commands.table import Command, find_command
 from dynamo.features.redis.server.parser import CommandLimits, MalformedCommand, Parser
@@ -69,6 +72,8 @@ _OVERLOAD_ERRORS: Final = (Overloaded, TooManyRequests)
 _WRITES: Final = frozenset({Permission.PUT, Permission.DELETE})
 _MAY_PUBLISH: Final = frozenset({"publish", "eval", "evalsha", "exec"})
 _QUEUED: Final = StatusReply(b"QUEUED")
+_NOT_RUN: Final = b"-TRYAGAIN the command had no effect: this node is stopping\r\n"
+_INTERRUPTED: Final = b"-ERR outcome unknown: this node is stopping\r\n"
 _ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
 
 
@@ -85,6 +90,7 @@ class RedisSession:
     Attributes:
         commands: how many commands were answered.
         was_blocking_pop: whether the last batch was a pop that could wait for an element.
+        is_stopped: the node is shutting down, and rejects all commands that have not begun.
         source: represents the client in the Traffic report.
     """
 
@@ -92,7 +98,7 @@ class RedisSession:
         """`is_stale` returns whether the input waited during a freeze (`api/freezes.py`)."""
         self._is_stale = is_stale
         self.commands = 0
-        self.was_blocking_pop = False
+        self.was_blocking_pop = self.is_stopped = False
         self.source = client.api.new_client_source("redis", client.origin.host)
         self._client = client
         self._logins = client.api.logins
@@ -177,7 +183,20 @@ class RedisSession:
         """Whether any part of a command has arrived after those of the current batch."""
         return bool(self._deferred or self._put_back) or self._parser.has_unparsed_input
 
+    def reject_commands(self) -> bytearray:
+        """Return errors for the current batch, which the caller cancels, and for further input."""
+        count = len(self._deferred)
+        self._deferred.clear()
+        self._deferred_bytes = 0
+        with suppress(Failure):  # malformed input closes the connection
+            while count < _BATCH_STEPS_MAX and (words := self._next_command()) is not None:
+                count += 1 if words else 0
+        self._batch_bytes = 0
+        return bytearray(_INTERRUPTED * len(self._batch) + _NOT_RUN * count)
+
     def _require_fresh_input(self) -> None:
+        if self.is_stopped:
+            raise NotReady("this node is stopping")
         if self._is_stale():
             raise self._client.api.freezes.reject_write()
 
@@ -241,6 +260,8 @@ class RedisSession:
         client = self._client
         batch = self._batch
         if not self.has_unanswered_commands:
+            if self.is_stopped:
+                return self.reject_commands()
             self._collect_batch()
         replies = self._replies
         self._replies = None
@@ -609,6 +630,9 @@ class RedisSession:
         return constant_reply_plan(OK)
 
     def _queue(self, transaction: Transaction, command: Command, words: Words) -> None:
+        # StackExchange.Redis selects its database again after each script.
+        if command.name == "select" and handshake.parse_database(words) == self._client.database:
+            command = replace(command, plan=lambda _client, _words: constant_reply_plan(OK))
         if command.plan is None:
             raise unsupported_error(
                 f"{command.name.upper()} is not supported inside MULTI; send it outside the"

@@ -24,6 +24,7 @@ async def test_write_is_rejected_after_a_long_read_if_its_client_has_left(
         transport=Mock(is_closing=lambda: False, is_reading=lambda: True),
         descriptor=-1,
         input_ended_s=0.0 if has_input_ended else math.inf,
+        has_closed_at_once=False,
         is_body_arriving=lambda: False,
         resumed_reading_s=-math.inf,
         check_write=None,

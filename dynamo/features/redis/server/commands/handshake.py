@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from dynamo.api.logins import LoginCredentials
+from dynamo.core.ids import Bucket
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotLoggedIn
 from dynamo.features.redis.api.databases import DATABASES
@@ -121,13 +122,18 @@ async def _log_in(client: RedisClient, user: bytes, password: bytes) -> None:
 
 async def select(client: RedisClient, words: Words) -> Reply:
     """SELECT database."""
+    client.database = parse_database(words)
+    return OK
+
+
+def parse_database(words: Words) -> Bucket:
+    """The database that a SELECT names."""
     number = parse_integer(words[1])
     if not -(2**31) <= number < 2**31:
         raise Failure("ERR value is out of range, value must between -2147483648 and 2147483647")
     if not 0 <= number < len(DATABASES):
         raise Failure("ERR DB index is out of range")
-    client.database = DATABASES[number]
-    return OK
+    return DATABASES[number]
 
 
 async def reset(client: RedisClient, _: Words) -> Reply:

@@ -1,6 +1,7 @@
 """Memory limits, timeouts and shutdown of Redis connections."""
 
 import asyncio
+import socket
 
 import pytest
 
@@ -10,6 +11,7 @@ from dynamo.features.redis.server import connection, input_memory
 from dynamo.features.redis.server.commands.command import RedisClient
 from dynamo.features.redis.server.session import WORDS_MAX, RedisSession
 from dynamo.http.server import clients
+from dynamo.system.sockets import LINGER_RESET
 from tests.support.redis_client import CLOSED, HeldUpdates, encode_command, front_end
 from tests.unit.http.nodes import until
 
@@ -184,7 +186,7 @@ async def test_stop_replies_to_received_commands_and_closes(monkeypatch):
         await draining
 
 
-async def test_stop_answers_exactly_the_commands_of_a_pipeline_that_have_run(monkeypatch):
+async def test_stop_rejects_the_commands_of_a_pipeline_that_have_not_run(monkeypatch):
     monkeypatch.setattr(clients, "GRACE_S", 0.01)
     monkeypatch.setattr(connection, "SHUTDOWN_GRACE_S", 0.0)
     async with front_end() as at:
@@ -198,8 +200,10 @@ async def test_stop_answers_exactly_the_commands_of_a_pipeline_that_have_run(mon
         origin = ConnectionOrigin("127.0.0.1", True, False)
         later = RedisSession(RedisClient(at.api, origin, at.api.new_answer_memory(), 2))
         later.feed(b"DBSIZE\r\n")
-        assert replies == [1] * int((await later.answer_next_batch())[1:])
-        assert len(replies) < 50_000
+        count = int((await later.answer_next_batch())[1:])
+        assert replies[:count] == [1] * count
+        assert len(replies) == 50_000
+        assert {reply.code for reply in replies[count:]} == {"TRYAGAIN"}
 
 
 async def test_stop_closes_only_after_transaction_ends(monkeypatch):
@@ -251,3 +255,63 @@ async def test_reading_part_of_a_large_reply_renews_the_timeout(monkeypatch, rea
         monkeypatch.setattr(connection.RedisConnection, "_send", hold)
         monkeypatch.setattr(connection.RedisConnection, "_on_timer", read_before_the_timer)
         assert await at.client.ask("GET", "k") == (value if read_bytes == MIB else CLOSED)
+
+
+async def send_and_close(at, commands, *, after_s=0.0, resets=False):
+    """Close a connection while its first write is held, and wait until the node has finished."""
+    held = HeldUpdates(at)
+    async with at.another() as leaving:
+        leaving.send(*commands)
+        await until(lambda: held.keys)
+        await asyncio.sleep(after_s)
+        if resets:
+            own = leaving.writer.get_extra_info("socket")
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
+    await asyncio.sleep(0.05)
+    held.let_go.set()
+    await until(lambda: len(at.clients.tasks) == 1 == len(at.clients.open))
+
+
+@pytest.mark.parametrize("resets", [False, True], ids=["close", "close with unread replies"])
+async def test_commands_directly_before_a_close_take_effect(resets):
+    increments = [("INCR", key) for key in "abcde"]
+    sets = [("SET", number, 1) for number in range(10)]
+    async with front_end() as at:
+        await send_and_close(at, [*increments, *sets, ("MSET", "x", 1, "y", 1)], resets=resets)
+        assert await at.client.ask("DBSIZE") == 17
+
+
+@pytest.mark.parametrize("resets", [False, True])
+async def test_client_that_gives_up_cancels_its_waiting_commands(resets):
+    async with front_end() as at:
+        await send_and_close(at, [("INCR", "a"), ("SET", "b", 1)], after_s=0.3, resets=resets)
+        assert await at.client.ask("EXISTS", "b") == 0
+
+
+async def test_blocking_pop_directly_before_a_close_takes_no_element():
+    async with front_end() as at:
+        await at.client.ask("RPUSH", "jobs", "job")
+        await send_and_close(at, [*[("INCR", key) for key in "abc"], ("BLPOP", "jobs", 0)])
+        assert await at.client.pipeline(("GET", "c"), ("LLEN", "jobs")) == [b"1", 1]
+
+
+async def test_stop_reports_unknown_outcome_of_command_that_outlasts_it(monkeypatch):
+    monkeypatch.setattr(clients, "GRACE_S", 0.01)
+    monkeypatch.setattr(clients, "STOP_S_MAX", 0.05)
+    async with front_end() as at:
+        held = HeldUpdates(at)
+        at.client.send(("INCR", "a"), ("INCR", "b"))
+        await until(lambda: held.keys)
+        await at.clients.drain()
+        held.let_go.set()
+        assert (await at.client.read()).startswith("ERR outcome unknown")
+        assert (await at.client.read()).code == "TRYAGAIN"
+        assert await at.client.read() == CLOSED
+
+
+@pytest.mark.parametrize(("database", "reply"), [(3, [1, "OK", 2]), (0, "EXECABORT")])
+async def test_multi_may_select_only_the_current_database(database, reply):
+    async with front_end() as at:
+        queued = ("INCR", "n"), ("SELECT", database), ("INCR", "n")
+        *_, executed = await at.client.pipeline(("SELECT", 3), ("MULTI",), *queued, ("EXEC",))
+        assert getattr(executed, "code", executed) == reply
