@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from dynamo.core.buckets.ignored_properties import ignored_property_errors
+from dynamo.core.buckets.merging_databases import merging_warning
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.buckets.property_registry import type_creation_refusal
 from dynamo.core.buckets.property_settings import SLOTS_TYPE
@@ -39,6 +40,7 @@ class BucketService:
         self.types = node.bucket_types
         self.type_remover = node.type_remover
         self._registry = node.properties
+        self._modes = node.modes
         self._changes = node.bucket_properties
         self._key_lister = node.key_lister
         # Only a dump's reader can prove that a bucket is empty, and so spare it a warning.
@@ -84,7 +86,9 @@ class BucketService:
             reasons = ignored | reasons
         if not reasons:
             before = self.properties(*bucket).conflicts
+            ordered = list(self._modes.ordered)
             _warn_of_unconfirmed(await self._changes.change(bucket, changes), warnings)
+            self._warn_if_merging(ordered, warnings)
             await self._warn_if_siblings_are_hidden(bucket, before, warnings)
         return reasons
 
@@ -97,8 +101,17 @@ class BucketService:
     async def reset_properties(self, bucket: Bucket, warnings: list[str] | None = None) -> None:
         """Give a bucket the properties of its type again."""
         before = self.properties(*bucket).conflicts
+        ordered = list(self._modes.ordered)
         _warn_of_unconfirmed(await self._changes.reset(bucket), warnings)
+        self._warn_if_merging(ordered, warnings)
         await self._warn_if_siblings_are_hidden(bucket, before, warnings)
+
+    def _warn_if_merging(
+        self, ordered_before: list[tuple[bytes, bytes]], warnings: list[str] | None
+    ) -> None:
+        merging = [name[1] for name in ordered_before if name not in self._modes.ordered]
+        if merging and warnings is not None:
+            warnings.append(merging_warning(merging))
 
     async def _warn_if_siblings_are_hidden(
         self, bucket: Bucket, before: Conflicts, warnings: list[str] | None

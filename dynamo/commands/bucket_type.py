@@ -15,6 +15,7 @@ from dynamo.client.errors import Refused
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.key_options import help_examples
+from dynamo.commands.merging_databases import confirm_merging, databases_to_confirm, yes_option
 from dynamo.commands.printing import ExitStatus, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
@@ -124,9 +125,12 @@ def activate(urls: list[str], name: str) -> None:
 @bucket_type.command(epilog=help_examples("dynamo bucket-type update sessions '{\"r\":1}'"))
 @with_node_options
 @allows_unknown
+@yes_option
 @_name
 @click.argument("properties", callback=parse_properties)
-def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObject) -> None:
+def update(
+    urls: list[str], allow_unknown: bool, yes: bool, name: str, properties: JsonObject
+) -> None:
     """Update the properties of an active bucket type.
 
     PROPERTIES is a JSON object containing the properties to change, or @FILE to read that object
@@ -135,6 +139,8 @@ def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     Use the type `default` for untyped buckets. You can also update types that are defined in the
     settings file. The update takes precedence over the file and does not require a restart.
     """
+    if not yes:
+        confirm_merging(databases_to_confirm(urls, name, "", properties))
     _run(_update(urls, name, properties, allow_unknown=allow_unknown))
 
 

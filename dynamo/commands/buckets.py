@@ -18,6 +18,7 @@ from dynamo.commands.bucket_names import check_bucket_argument
 from dynamo.commands.bucket_sizes import show_bucket_sizes
 from dynamo.commands.conflicts import print_conflicts
 from dynamo.commands.key_options import help_examples
+from dynamo.commands.merging_databases import confirm_merging, databases_to_confirm, yes_option
 from dynamo.commands.printing import as_one_line, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
@@ -212,16 +213,24 @@ def show(urls: list[str], bucket_type: str, as_json: bool, name: str) -> None:
 @with_node_options
 @options.bucket_type
 @allows_unknown
+@yes_option
 @_name
 @click.argument("properties", callback=parse_properties)
 def update(
-    urls: list[str], bucket_type: str, allow_unknown: bool, name: str, properties: JsonObject
+    urls: list[str],
+    bucket_type: str,
+    allow_unknown: bool,
+    yes: bool,
+    name: str,
+    properties: JsonObject,
 ) -> None:
     """Update the properties of a bucket.
 
     PROPERTIES is a JSON object containing the properties to change, or @FILE to read that object
     from a file. Other properties keep their values.
     """
+    if not yes:
+        confirm_merging(databases_to_confirm(urls, bucket_type, name, properties))
     with SyncClient(urls, **given_credential_options()) as client:
         changed = client.bucket(name, bucket_type=bucket_type)
         try:
@@ -236,13 +245,18 @@ def update(
 @bucket.command(epilog=help_examples("dynamo bucket reset cache"))
 @with_node_options
 @options.bucket_type
+@yes_option
 @_name
-def reset(urls: list[str], bucket_type: str, name: str) -> None:
+def reset(urls: list[str], bucket_type: str, yes: bool, name: str) -> None:
     """Reset a bucket's properties to those of its type.
 
     The bucket's keys are not affected.
     """
     with SyncClient(urls, **given_credential_options()) as client:
+        if not yes and databases_to_confirm(urls, bucket_type, name):
+            inherited = client.bucket_type(bucket_type)["props"]
+            assert isinstance(inherited, dict), "the report of a type has its properties"
+            confirm_merging(databases_to_confirm(urls, bucket_type, name, inherited))
         client.bucket(name, bucket_type=bucket_type).reset_properties()
     click.echo(f"{as_one_line(name)} reset to the properties of its bucket type")
 

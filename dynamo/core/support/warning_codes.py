@@ -48,6 +48,11 @@ class WarningCode(StrEnum):
         "A bucket that may contain keys now shows only one value of each. Its siblings stay stored"
         " until their key is written again.",
     )
+    MERGING_DATABASE = (
+        "merging-database",
+        "An ordered Redis database has become [merging](promises.md#merging-databases). The text"
+        " lists the commands that will fail or are no longer atomic.",
+    )
     UNATTAINABLE_QUORUM = (
         "unattainable-quorum",
         "An update of a bucket or type left a quorum above `n_val`, or `n_val` above the number"

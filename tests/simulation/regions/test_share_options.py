@@ -168,3 +168,14 @@ def test_replacing_paused_claims_region_requires_explicit_request():
         assert not (await globe.status("eu")).shares[0].problem
 
     on_globe(story, CALM)
+
+
+def test_sharing_an_ordered_database_warns_once():
+    async def story(globe):
+        await globe.link("eu", "us")
+        asked = ShareRequest(bucket_type="redis", among=["eu", "us"], claims="each", deletes="win")
+        first, again = [await globe.operate("eu", lambda it: it.share(asked)) for _ in range(2)]
+        assert first.warning.startswith("merging-database:")
+        assert not again.warning
+
+    on_globe(story, CALM)

@@ -13,6 +13,7 @@ from dynamo.client.errors import Denied
 from dynamo.client.regions import RegionAdmin
 from dynamo.commands.bucket_names import require_unambiguous_bucket
 from dynamo.commands.key_options import as_json, help_examples
+from dynamo.commands.merging_databases import confirm_merging, databases_to_confirm
 from dynamo.commands.printing import ExitStatus, escape_unprintable, print_json
 from dynamo.core.regions.changes import conditional_takeover_warning, unshare_warning
 from dynamo.core.regions.region_config import Card, Deletes
@@ -101,7 +102,7 @@ def _confirm_change(
 ) -> set[str]:
     """On a terminal, ask before a change of sharing that may be irreversible.
 
-    Returns what was confirmed: "leaving", "takeover", both or nothing.
+    Returns what was confirmed: any of "leaving", "takeover" and "merging".
     """
     if not (sys.stdin and sys.stdin.isatty()):
         return set()
@@ -121,11 +122,17 @@ def _confirm_change(
             risks["takeover"] = f"{conditional_takeover_warning(paused)} Take over the claims?"
     for question in risks.values():
         click.confirm(escape_unprintable(question), abort=True)
+    bucket_type, _, bucket = name.partition("/")
+    shared = {share.name for share in report.shares}
+    if among and bucket_type not in shared:
+        ordered = databases_to_confirm(urls, bucket_type, bucket)
+        if confirm_merging(each for each in ordered if f"{bucket_type}/{each}" not in shared):
+            return {*risks, "merging"}
     return set(risks)
 
 
 def _warn(report: Regions, confirmed: set[str]) -> None:
-    if report.warning and "leaving" not in confirmed:
+    if report.warning and confirmed.isdisjoint({"leaving", "merging"}):
         click.echo(f"Warning: {escape_unprintable(report.warning)}", err=True)
 
 
@@ -240,9 +247,9 @@ def share(
     Run this command in each of the regions, starting with the one that has the data. In the other
     regions, the bucket must be empty, and it responds with 503 until the initial sync is complete.
 
-    On a terminal, the command prompts for confirmation before it drops a region or takes over the
-    claims of a paused region. In a script, dropping a region prints a warning, and taking over
-    claims requires --yes.
+    On a terminal, the command prompts for confirmation before a Redis database loses its
+    transactions, and before it drops a region or takes over the claims of a paused region. In a
+    script, the first two print a warning, and taking over claims requires --yes.
     """
     if prefix:
         _share_channels(urls, prefix, among, bucket_type, bucket, claims, deletes)

@@ -13,8 +13,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dynamo.core.buckets.merging_databases import has_majorities, merging_warning
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.buckets.property_settings import DATABASES, REDIS_TYPE
+from dynamo.core.ids import encode_bucket
 from dynamo.core.regions import changes
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.regions.region_config import (
@@ -70,7 +72,7 @@ class ShareChanger:
         self._rng = ctx.rng
 
     async def apply_change(self, request: ShareRequest) -> str:
-        """Share or unshare a bucket. Returns a warning if the change may be irreversible.
+        """Share or unshare a bucket. Returns a warning if it is irreversible or restrictive.
 
         Raises:
             BadRequest: the request is invalid, and nothing was changed.
@@ -94,7 +96,13 @@ class ShareChanger:
             await self._local.publish_config(changes.without_share(before, request))
         if warning := changes.share_change_warning(before, self._local.config, request.prefix):
             log.warning("region removed from a replicated bucket", extra={"reason": warning})
-        return warning
+        return warning or merging_warning(
+            database.bucket
+            for database in DATABASES
+            if before.share_of(encode_bucket(database)) is None
+            and self._local.config.share_of(encode_bucket(database)) is not None
+            and has_majorities(self._view.properties.require_properties(*database))
+        )
 
     async def _apply_share(self, request: ShareRequest) -> None:
         for _ in range(TRIES_MAX):
