@@ -21,7 +21,15 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.support.error_codes import CLIENT_ERRORS
-from dynamo.errors import DynamoError, NotAtomic, OutOfSpace, QuorumError, ScriptNeedsKeys
+from dynamo.errors import (
+    DeadlineExceeded,
+    DynamoError,
+    NotAtomic,
+    OutOfSpace,
+    Overloaded,
+    QuorumError,
+    ScriptNeedsKeys,
+)
 from dynamo.features.redis.api.operations import (
     Done,
     Step,
@@ -46,6 +54,9 @@ REPLACED_BYTES_MAX: Final = 32 * 2**20
 
 A lock rewrites its value, so a transaction would take much longer, and need more free space.
 """
+
+_LARGE_BATCH_KEYS: Final = 1000
+"""If a transaction on more keys runs out of time, its error suggests its size as the cause."""
 
 _WITHOUT_ATOMICITY: Final = (
     "use smaller batches or, if they need not be atomic, set the database's property"
@@ -182,6 +193,8 @@ async def _run_transaction(
             return await _run_by_key(client, [plan], input_bytes, in_order)
         if isinstance(error, NotAtomic) and plan.atomicity is not Atomicity.WATCHED:
             error = NotAtomic(f"{error}; {_WITHOUT_ATOMICITY}")
+        elif len(steps) > _LARGE_BATCH_KEYS and isinstance(error, DeadlineExceeded | Overloaded):
+            error.args = (f"{error}; {_WITHOUT_ATOMICITY}",)
         return _render_replies(client, [plan], [steps], repeat(error))
     if outcomes is None:
         return [NO_ARRAY]

@@ -24,8 +24,12 @@ from dynamo.node.requests.sources import TASK_SOURCE
 IN_FLIGHT_BYTES_MAX: Final = 2**25
 """The limit for the stored values of a transaction's requests in flight."""
 
+IN_FLIGHT_KEYS_MAX: Final = 512
+"""More requests would only queue, and make their coordinators seem slow. They would then leave
+their batches for tasks and be retried, at a higher cost for each key."""
+
 LARGE_BYTES: Final = IN_FLIGHT_BYTES_MAX // 128
-_REQUEST_BYTES_MIN: Final = IN_FLIGHT_BYTES_MAX // 4096
+_REQUEST_BYTES_MIN: Final = IN_FLIGHT_BYTES_MAX // IN_FLIGHT_KEYS_MAX
 _SAMPLE_KEYS_MIN: Final = 64
 
 PAUSE_S_MIN: Final = 0.01

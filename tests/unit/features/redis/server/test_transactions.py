@@ -9,7 +9,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.buckets.property_settings import REDIS_TYPE, slots_bucket
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest, QuorumError
+from dynamo.errors import BadRequest, DeadlineExceeded, QuorumError
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.server import plans
 from dynamo.node.extensions.transactions import attempt, queue
@@ -90,6 +90,14 @@ async def test_only_reads_and_deletes_run_beyond_the_key_limit(monkeypatch):
         assert await at.client.pipeline(mset[:-2], ("SET", *mset[-2:])) == ["OK", "OK"]
         assert await at.client.ask("MGET", *names) == [b"x"] * len(names)
         assert await at.client.ask("DEL", *names) == len(names)
+
+
+async def test_large_mset_that_times_out_names_independent_keys(monkeypatch):
+    monkeypatch.setattr(plans, "_LARGE_BATCH_KEYS", 2)
+    async with front_end() as at:
+        fail_updates(at, {b"a": DeadlineExceeded(definite=True)})
+        assert "independent_keys" not in await at.client.ask("MSET", "a", 1, "b", 1)
+        assert "independent_keys" in await at.client.ask("MSET", "a", 1, "b", 1, "c", 1)
 
 
 async def test_multi_that_writes_at_most_one_key_can_read_beyond_the_key_limit(monkeypatch):
