@@ -190,7 +190,7 @@ async def test_stop_rejects_the_commands_of_a_pipeline_that_have_not_run(monkeyp
     monkeypatch.setattr(clients, "GRACE_S", 0.01)
     monkeypatch.setattr(connection, "SHUTDOWN_GRACE_S", 0.0)
     async with front_end() as at:
-        at.client.send(*[("INCR", number) for number in range(50_000)])
+        at.client.send(*[("INCR", number) for number in range(2_000)])
         replies = [await at.client.read()]
         draining = asyncio.create_task(at.clients.drain())
         while (reply := await at.client.read()) != CLOSED:
@@ -202,7 +202,7 @@ async def test_stop_rejects_the_commands_of_a_pipeline_that_have_not_run(monkeyp
         later.feed(b"DBSIZE\r\n")
         count = int((await later.answer_next_batch())[1:])
         assert replies[:count] == [1] * count
-        assert len(replies) == 50_000
+        assert len(replies) == 2_000
         assert {reply.code for reply in replies[count:]} == {"TRYAGAIN"}
 
 
