@@ -206,7 +206,7 @@ class TransactionAttempt:
         self._chosen: Operations = {}  # what the commit is to write instead
         self._versions: dict[Key, Context] = {}  # of each key that was read
         self._read_last: Collection[Key] = ()  # one key that was read after all the others
-        self._stored_sizes = StoredSizes()
+        self._stored_sizes = StoredSizes(self._transit_s)
         self._outcome_sizes: dict[Key, int] = {}
         self._outcome_bytes = 0
         self._has_waited = False

@@ -24,12 +24,12 @@ from dynamo.node.requests.sources import TASK_SOURCE
 IN_FLIGHT_BYTES_MAX: Final = 2**25
 """The limit for the stored values of a transaction's requests in flight."""
 
-IN_FLIGHT_KEYS_MAX: Final = 512
-"""More requests would only queue, and make their coordinators seem slow. They would then leave
-their batches for tasks and be retried, at a higher cost for each key."""
+_WINDOW_KEYS_MIN: Final = 512
+_WINDOW_KEYS_MAX: Final = 4096
+_KEYS_PER_S: Final = 16_384
+"""Only enough requests to fill the links are in flight. Others would queue, and could time out."""
 
 LARGE_BYTES: Final = IN_FLIGHT_BYTES_MAX // 128
-_REQUEST_BYTES_MIN: Final = IN_FLIGHT_BYTES_MAX // IN_FLIGHT_KEYS_MAX
 _SAMPLE_KEYS_MIN: Final = 64
 
 PAUSE_S_MIN: Final = 0.01
@@ -44,7 +44,10 @@ _RESULT_STEPS: Final = 8
 class StoredSizes:
     """The sizes of a transaction's stored values, as far as its requests have shown them."""
 
-    def __init__(self) -> None:
+    def __init__(self, transit_s: float = 0.0) -> None:
+        """`transit_s` is how long the messages of one update travel."""
+        window_keys = min(max(int(transit_s * _KEYS_PER_S), _WINDOW_KEYS_MIN), _WINDOW_KEYS_MAX)
+        self._request_bytes_min = IN_FLIGHT_BYTES_MAX // window_keys
         self.total_bytes = 0
         self._sizes: dict[Key, int] = {}
 
@@ -57,7 +60,7 @@ class StoredSizes:
         """What a request counts towards `IN_FLIGHT_BYTES_MAX`. The first keys count as large."""
         count = len(self._sizes)
         usual_bytes = self.total_bytes // count if count >= _SAMPLE_KEYS_MIN else LARGE_BYTES
-        return max(self._sizes.get(key, usual_bytes), _REQUEST_BYTES_MIN)
+        return max(self._sizes.get(key, usual_bytes), self._request_bytes_min)
 
 
 class StepRunner:
