@@ -151,7 +151,7 @@ def single_requests_ignore_locks():
 def checks_are_not_validated():
     def wrong(right):
         def is_unchanged(attempt, key, state):
-            return type(attempt._operations[key][0]) is CheckObject or right(attempt, key, state)
+            return type(attempt.operations[key][0]) is CheckObject or right(attempt, key, state)
 
         return is_unchanged
 

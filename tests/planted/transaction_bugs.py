@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from dynamo.core.datatypes import locks
 from dynamo.core.datatypes.operations import Lock, SwapSlot
+from dynamo.features.redis.api.replay import ProgramReplay
 from dynamo.node.extensions.transactions.attempt import TransactionAttempt
 from dynamo.node.extensions.transactions.resolver import LockResolver
 from dynamo.node.extensions.transactions.slots import SlotPool
@@ -155,3 +156,29 @@ def attempt_waits_for_locks_in_any_order():
         return lambda attempt, keys, *, waits: right(attempt, keys, waits=True)
 
     return replaced(TransactionAttempt, "take_locks", wrong)
+
+
+def program_ignores_changes_before_its_locks():
+    """Rule 12. A move pushes the element that it has read, although it pops another."""
+
+    def wrong(right):
+        def decide(replay, asked, outcomes):
+            is_decided = replay._decision.is_final
+            return replay._decision if is_decided else right(replay, asked, outcomes)
+
+        return decide
+
+    return replaced(ProgramReplay, "decide", wrong)
+
+
+def program_trusts_the_keys_that_it_only_reads():
+    """Rule 12. Two scripts can each miss the other's write."""
+
+    def wrong(right):
+        def is_unchanged(attempt, key, state):
+            is_trusted = attempt._transaction.decide and key not in attempt._writes
+            return is_trusted or right(attempt, key, state)
+
+        return is_unchanged
+
+    return replaced(TransactionAttempt, "_is_unchanged", wrong)

@@ -24,6 +24,9 @@ RELEASE_ROUND_TRIPS = 4
 """Upper bounds on the sequential round trips between nodes that a request needs, and that a
 transaction needs to release its locks after it has committed."""
 
+PROGRAM_ROUND_TRIPS = 2 * TRANSACTION_ROUND_TRIPS
+"""A move or script reads its keys first, tries operations on large ones, and may lock twice."""
+
 LOCK_RELEASE_S = 1.0
 """How long a transaction may still hold locks after its response, apart from round trips."""
 
@@ -226,7 +229,7 @@ class GuaranteeTable:
             total += TRANSACTION_ROUND_TRIPS  # the first request to find the lock resolves it
         for rival in self._rivals(request, since_s):
             has_committed = rival.ended_s <= request.began_s and not rival.failure
-            total += RELEASE_ROUND_TRIPS if has_committed else TRANSACTION_ROUND_TRIPS
+            total += RELEASE_ROUND_TRIPS if has_committed else rival.round_trips
         return total
 
     def _count_attempts(self, request):

@@ -5,6 +5,7 @@ import json
 from tests.simulation.support.checks import Outcome
 from tests.simulation.swarm.checkers import list_append
 from tests.simulation.swarm.checkers.list_append import Append, Read, Transaction
+from tests.simulation.swarm.engine.guarantees import PROGRAM_ROUND_TRIPS
 from tests.simulation.swarm.engine.workload import Workload
 
 KEYS = 4
@@ -61,6 +62,50 @@ class RedisAppends(_Appends):
             ]
         self.record(steps, began_s, replies.outcome)
         return replies
+
+
+class ScriptAppends(RedisAppends):
+    """The same in one script, which declares only some of its keys.
+
+    It appends by rewriting the whole list, so an element is lost if its read was not protected.
+    """
+
+    name = "script-appends"
+    SOURCE = """
+    local lists = {}
+    for at = 1, #ARGV, 2 do
+      local list = redis.call('lrange', ARGV[at], 0, -1)
+      if ARGV[at + 1] ~= '0' then
+        list[#list + 1] = ARGV[at + 1]
+        redis.call('del', ARGV[at])
+        redis.call('rpush', ARGV[at], unpack(list))
+      end
+      lists[#lists + 1] = list
+    end
+    return lists
+    """
+
+    async def read(self, key):
+        return await super().transact([(key, None)])
+
+    async def transact(self, wanted):
+        keys = list(dict(wanted))
+        declared = keys[: self.rng.randint(0, len(keys))]
+        arguments = [word for key, new in wanted for word in (key, new or 0)]
+        began_s = self.site.now_s()
+        replies = await self.redis(
+            ("EVAL", self.SOURCE, len(declared), *declared, *arguments),
+            keys=keys,
+            is_transaction=True,
+            round_trips=PROGRAM_ROUND_TRIPS,
+        )
+        steps = [Append(key, new) for key, new in wanted if new]
+        if replies.outcome is Outcome.ACKNOWLEDGED:
+            steps = []
+            for (key, new), elements in zip(wanted, replies[0], strict=True):
+                steps += [Append(key, new)] if new else []
+                steps.append(Read(key, tuple(map(int, elements))))
+        self.record(steps, began_s, replies.outcome)
 
 
 class HttpAppends(_Appends):
