@@ -28,6 +28,7 @@ from dynamo.core.datatypes.operations import (
     Operation,
     Outcome,
     Pop,
+    PushElements,
     ReadKey,
     ReadResult,
     Remove,
@@ -73,6 +74,21 @@ class _Known(NamedTuple):
 
     packed: bytes
     tried: Sequence[tuple[Operation, Outcome]] = ()
+
+
+class _Pushes(NamedTuple):
+    """The pushes that directly follow a successful one at the same end of a list.
+
+    Their outcomes are known in advance, so they are deferred and combined. Laravel's script
+    for delayed jobs pushes once per job, and that would otherwise take most of its CPU time.
+
+    Attributes:
+        length: the length of the list before them.
+    """
+
+    at_end: bool
+    length: int
+    texts: list[bytes]
 
 
 class _RunEnded(Exception):
@@ -149,6 +165,8 @@ class ProgramReplay(Generic[_T]):
                     continue
             finally:
                 self._steps += run.work.steps
+            for copy in run.keys.values():
+                copy.flush_pushes()
             self._run_count += bool(run.guess_count)
             return run
 
@@ -245,10 +263,37 @@ class _KeyCopy:
         self._packed, self._tried = known or _Known(b"")
         self._seen: ReadResult | None = None
         self._draft: Draft | None = None
+        self._pushes: _Pushes | None = None
         found = self._read().found
         self._is_large = found is not None and is_chunked(found.root)
 
     def apply(self, operation: Operation) -> Outcome:
+        if type(operation) is not PushElements or operation.only_if is not None:
+            self.flush_pushes()
+            return self._apply(operation)
+        pushes = self._pushes
+        if pushes is not None and pushes.at_end == operation.at_end:
+            pushes.texts.extend(operation.texts)
+            return Result(pushes.length + len(pushes.texts))
+        self.flush_pushes()
+        outcome = self._apply(operation)
+        if isinstance(outcome, Result) and outcome.refusal is None:
+            self._pushes = _Pushes(operation.at_end, outcome.number, [])
+        return outcome
+
+    def flush_pushes(self) -> None:
+        """Turn the deferred pushes into one operation."""
+        pushes = self._pushes
+        self._pushes = None
+        if pushes is None or not pushes.texts:
+            return
+        combined = PushElements(tuple(pushes.texts), pushes.at_end)
+        if self._is_large:
+            self.operations.append(combined)
+        else:
+            self._write(combined)
+
+    def _apply(self, operation: Operation) -> Outcome:
         if not self._is_large:
             return self._read() if type(operation) is ReadKey else self._write(operation)
         if not any(map(changes_key, self.operations)):

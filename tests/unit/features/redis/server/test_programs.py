@@ -90,6 +90,44 @@ async def test_loop_over_a_large_list_needs_few_runs(runs):
         assert len(runs) < 15
 
 
+@pytest.mark.usefixtures("tiny_leaves")
+@pytest.mark.parametrize("size", [0, 1, 40])
+async def test_consecutive_pushes_are_combined_and_keep_their_replies(monkeypatch, size):
+    push = """
+    local replies = {}
+    for at = 1, 50 do replies[at] = redis.call('rpush', KEYS[1], at) end
+    for at = 1, 3 do table.insert(replies, redis.call('lpush', KEYS[1], -at, 'x')) end
+    table.insert(replies, redis.call('llen', KEYS[1]))
+    for at = 1, 3 do redis.call('rpush', KEYS[2], at) end
+    return replies
+    """
+    locked_counts = []
+    commit = TransactionAttempt.commit
+
+    async def count_and_commit(attempt, on_applied):
+        locked_counts.extend(map(len, attempt.operations.values()))
+        await commit(attempt, on_applied)
+
+    async with front_end() as at:
+        for _ in range(size):
+            await at.client.ask("RPUSH", "list", "old")
+        monkeypatch.setattr(TransactionAttempt, "commit", count_and_commit)
+        lengths = [size + count for count in (*range(1, 51), 52, 54, 56, 56)]
+        assert await at.client.ask("EVAL", push, 2, "list", "other") == lengths
+        assert max(locked_counts) < 10
+        head = [b"x", b"-3", b"x", b"-2", b"x", b"-1"]
+        tail = [b"%d" % number for number in range(1, 51)]
+        assert await at.client.ask("LRANGE", "list", 0, -1) == head + [b"old"] * size + tail
+        assert await at.client.ask("LRANGE", "other", 0, -1) == tail[:3]
+
+
+async def test_each_push_to_a_string_is_refused():
+    push = "redis.pcall('rpush', KEYS[1], 1) return redis.pcall('rpush', KEYS[1], 2)"
+    async with front_end() as at:
+        await at.client.ask("SET", "text", 1)
+        assert (await at.client.ask("EVAL", push, 2, "text", "other")).code == "WRONGTYPE"
+
+
 async def test_computed_keys_are_found_in_one_run(runs):
     async with front_end() as at:
         await at.client.ask("SADD", "tag", *range(100))
