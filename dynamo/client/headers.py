@@ -5,7 +5,6 @@ Header names are lower case here. Header values are the raw bytes, decoded with 
 
 import re
 from collections.abc import Mapping
-from dataclasses import replace
 from datetime import UTC
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
@@ -13,12 +12,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from dynamo.client.errors import BadAnswer
 from dynamo.client.values import Context
-from dynamo.core.encoding.header_values import (
-    check_terms,
-    indexes_of,
-    media_type_and_charset,
-    term_lines_of,
-)
+from dynamo.core.encoding.header_values import check_terms, term_lines_of
 from dynamo.core.values import Link, Value, term_as_text
 from dynamo.errors import BadRequest
 
@@ -108,24 +102,6 @@ def parse_value(headers: Mapping[str, str], body: bytes) -> Value:
     )
 
 
-def normalize_value(value: Value) -> Value:
-    """The value that a read returns after `value` has been written, without its times.
-
-    Raises:
-        BadRequest: the value cannot be sent, or a node would reject its index entries.
-    """
-    sent = _headers_as_received(value)
-    index_lines = {
-        name.removeprefix(_INDEX): text for name, text in sent.items() if name.startswith(_INDEX)
-    }
-    stored = replace(
-        parse_value(sent, value.body),
-        content_type=media_type_and_charset(sent["content-type"]),
-        indexes=indexes_of(index_lines),
-    )
-    return parse_value(_headers_as_received(stored), value.body)
-
-
 def parse_context(headers: Mapping[str, str]) -> Context | None:
     """The context in these headers; None if there is none.
 
@@ -151,11 +127,6 @@ def parse_ttl_s(headers: Mapping[str, str]) -> float | None:
     if text is not None and not _SECONDS.fullmatch(text):
         raise BadAnswer(f"X-Dynamo-TTL is not a number: {text[:80]!r}")
     return None if text is None else float(text)
-
-
-def _headers_as_received(value: Value) -> dict[str, str]:
-    """HTTP drops the whitespace around a header's value (RFC 9110, 5.5)."""
-    return {name: text.strip(" \t") for name, text in headers_for_put(value, None).items()}
 
 
 def _sendable_term(term: str) -> str:

@@ -1,9 +1,5 @@
 """Runs blocking client code in virtual time, with a greenlet in place of each thread."""
 
-import asyncio
-import threading
-from types import SimpleNamespace
-
 from greenlet import getcurrent, greenlet
 
 from dynamo.client.network.blocking import BlockingConnections
@@ -30,7 +26,6 @@ def block_on(awaitable):
 
 def use_virtual_threads(patch, connections):
     """Make every `SyncClient` wait and send through these asynchronous `connections`."""
-    tasks = []
 
     def blocking(method):
         async def call(_self, *args):
@@ -38,12 +33,5 @@ def use_virtual_threads(patch, connections):
 
         return call
 
-    def new_thread(target, args=(), **_options):
-        def start():
-            tasks.append(asyncio.create_task(in_thread(target, *args)))
-
-        return SimpleNamespace(start=start)
-
     for name in ("exchange", "wait", "sleep"):
         patch.setattr(BlockingConnections, name, blocking(getattr(connections, name)))
-    patch.setattr(threading, "Thread", new_thread)

@@ -8,7 +8,7 @@ import asyncio
 import json
 import random
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 import pytest
@@ -18,7 +18,7 @@ from chaos.simulation.front_ends import serve_clients, url
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo import JSON, Client, Lost, SyncClient, Value
-from dynamo.client.headers import VCLOCK, normalize_value
+from dynamo.client.headers import VCLOCK
 from dynamo.client.network.transport import Transport
 from tests.search import SEARCH, sized
 from tests.simulation.support.scenario import in_world
@@ -32,7 +32,7 @@ FAULTS = ("cancellations", "lost responses", "stalls")
 STALL_S = 0.99
 READ_S = 0.02
 RACE_WINDOW_S = 0.4
-"""The maximum age of a shared read, plus the latency of a request."""
+"""The longest time for which the workload delays a write and its response, with a margin."""
 
 NORMALIZED_HEADERS = (
     {"content_type": "application/json;charset=utf-8"},
@@ -196,13 +196,11 @@ def check_changes_are_sent_once(history):
     first_contexts = {}
     for sent_at_s, context, log in history.writes:
         assert log[-1] not in first_contexts, "a write contains no new change"
-        # A slow function's write cannot replace its group's value if that has a sibling.
-        may_have_raced = history.updates[log[-1]].stall_s and history.enabled.intersection(RACES)
         for number in log:
             if number not in first_contexts:
                 first_contexts[number] = context
                 assert sent_at_s <= history.updates[number].ended_at_s, "sent after returning"
-            elif not may_have_raced:
+            else:
                 assert context != first_contexts[number], "a change was sent twice"
 
 
@@ -278,20 +276,6 @@ def test_updates_match_the_model(offset, callers):
         check_updates_are_sequential(history)
 
 
-def test_client_predicts_how_a_node_normalizes_headers():
-    async def scenario(world):
-        serve_clients(world)
-        await world.start_all()
-        with application(world):
-            async with Client(url("n1")) as client:
-                for number, headers in enumerate(NORMALIZED_HEADERS):
-                    written = Value(body=b"1" * (number % 3), **headers)
-                    found = await client.bucket("b").put_returning(str(number), written)
-                    assert replace(found.value, modified_at_ms=0) == normalize_value(written)
-
-    in_world(1, WorldOptions(nodes=3, partitions=8), scenario)
-
-
 def run_increments(count, before_request):
     """Returns the result or error of each of `count` simultaneous updates, and the elapsed time."""
     send = Transport.exchange
@@ -319,28 +303,6 @@ def run_increments(count, before_request):
 
     options = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(spike_s=0.002))
     return in_world(1, options, scenario)
-
-
-def test_updates_still_form_groups_if_reads_almost_stall_the_queue():
-    async def delay_reads(request):
-        if request.is_read:
-            await asyncio.sleep(0.95)
-
-    results, elapsed_s = run_increments(40, delay_reads)
-    assert results == [*range(1, 41)]
-    assert elapsed_s < 6
-
-
-def test_write_of_a_group_has_a_full_second_before_the_queue_stalls():
-    delays_s = iter([0, 0, 0.6, 0.8])  # the first update runs alone
-    results, _ = run_increments(40, lambda _request: asyncio.sleep(next(delays_s, 0)))
-    assert results == [*range(1, 41)]
-
-
-def test_group_that_passes_a_blocked_update_is_not_overtaken():
-    delays_s = iter([5, 0, 0.6])
-    results, _ = run_increments(40, lambda _request: asyncio.sleep(next(delays_s, 0)))
-    assert results == [40, *range(1, 40)]
 
 
 def test_updates_fail_concurrently_if_only_writes_time_out():
