@@ -1,7 +1,7 @@
 """The body of a request, on its way from the parser to a handler."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import msgspec
@@ -17,6 +17,7 @@ class ArrivingBody(msgspec.Struct, eq=False):
         is_wanted: the handler has had to wait, so each change must be followed by `wake`.
         is_whole: the whole body has arrived.
         is_broken: the rest cannot be parsed.
+        trailers: the checksum fields that followed a chunked body.
     """
 
     on_wanted: Callable[[], None]
@@ -26,6 +27,7 @@ class ArrivingBody(msgspec.Struct, eq=False):
     is_wanted: bool = False
     is_whole: bool = False
     is_broken: bool = False
+    trailers: Mapping[str, str] | None = None
     _waiter: asyncio.Future[None] | None = None
 
     def wake(self) -> None:

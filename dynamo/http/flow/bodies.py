@@ -11,7 +11,7 @@ from dynamo.api.client_source import current_client, require_current_client
 from dynamo.api.fairness.waits import wait_of
 from dynamo.api.memory.budget import MemoryBudget
 from dynamo.core.sizes import UNCHARGED_BYTES_MAX
-from dynamo.http.flow.checksums import BodyVerifier, checksums_in
+from dynamo.http.flow.checksums import checksums_in, find_mismatch
 from dynamo.http.reply import HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 
@@ -41,8 +41,9 @@ class BodyReader:
         if "Content-Range" in request.headers and not _is_complete(request):
             return _PARTIAL
         checksums = request.derived[checksums_in]
-        if checksums:  # `_collect` verifies them
-            return text_reply(400, f"{checksums}\n") if isinstance(checksums, str) else None
+        if checksums or request.content.trailers:  # `_collect` verifies them
+            is_invalid = isinstance(checksums, str) and "Trailer" not in request.headers
+            return text_reply(400, f"{checksums}\n") if is_invalid else None
         if not request.content.is_whole:
             return None
         body = request.content.read_nowait()
@@ -104,8 +105,6 @@ class BodyReader:
         body = BytesIO()  # a list would take over 100 bytes for each piece, however short
         size = 0
         reservation = None
-        checksums = request.derived[checksums_in]
-        verifier = BodyVerifier(checksums) if checksums and isinstance(checksums, tuple) else None
         while piece := await request.content.readany():
             size += len(piece)
             if size > self._body_bytes_max:
@@ -126,13 +125,16 @@ class BodyReader:
                         )
                     timeout.reschedule(min(clock_s() + client_left_s, latest_s))
             body.write(piece)
-            if verifier is not None:
-                verifier.add(piece)
         if reservation is not None:
             reservation.end_input()
-        if verifier is not None and (reason := verifier.describe_mismatch()):
-            return text_reply(400, f"{reason}\n")
-        return body.getvalue()
+        whole = body.getvalue()
+        if request.derived[checksums_in] or request.content.trailers:
+            checksums = checksums_in(request.headers, request.content.trailers)
+            if isinstance(checksums, str):
+                return text_reply(400, f"{checksums}\n")
+            if reason := await find_mismatch(whole, checksums):
+                return text_reply(400, f"{reason}\n")
+        return whole
 
     def _too_large(self, size: int) -> HttpReply:
         sentence = f"request body must not exceed {self._body_bytes_max} bytes, got {size}\n"

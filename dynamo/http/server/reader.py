@@ -13,6 +13,7 @@ import httptools
 from dynamo.core.support.deadline_headers import DEADLINE_HEADER
 from dynamo.errors import RequestError
 from dynamo.http.body import NO_BODY, ArrivingBody
+from dynamo.http.flow.checksums import checksum_trailers
 from dynamo.http.header_cache import DECLARED_NAMES, DECLARED_PREFIXES
 from dynamo.http.request import HttpRequest
 from dynamo.http.server.heads import (
@@ -291,7 +292,8 @@ class RequestReader:
             body.is_whole = True
             if body.is_wanted:
                 body.wake()
-            if self._lines or self._held_bytes:  # discard the trailers of a chunked body
+            if self._lines or self._held_bytes:  # the trailers of a chunked body
+                body.trailers = checksum_trailers(self._lines)
                 self._drop_lines()
 
 

@@ -1,5 +1,6 @@
-"""A body is accepted only if it matches the checksums in its headers."""
+"""A body is accepted only if it matches the checksums in its headers and trailers."""
 
+import asyncio
 import hashlib
 from base64 import b64encode
 
@@ -64,3 +65,48 @@ async def test_json_body_is_verified(client, method, path, body):
 async def test_checksum_that_cannot_be_confirmed_is_rejected(client, headers):
     assert (await client.ask("PUT", KEY, PLAIN | headers, b"x")).status == 400
     assert (await client.get(KEY)).status == 404
+
+
+async def put_chunked(client, body, trailers, headers=(), *, is_delayed=False):
+    def lines(fields):
+        return "".join(f"{name}: {text}\r\n" for name, text in dict(fields).items())
+
+    head = lines(PLAIN | {"Host": "localhost", "Transfer-Encoding": "chunked"} | dict(headers))
+    client.writer.write(f"PUT {KEY} HTTP/1.1\r\n{head}\r\n".encode())
+    client.writer.write(b"%x\r\n%b\r\n" % (len(body), body))
+    if is_delayed:  # the handler then starts before the trailers arrive
+        await asyncio.sleep(0.01)
+    client.writer.write(f"0\r\n{lines(trailers)}\r\n".encode())
+    return await client.hear()
+
+
+@pytest.mark.parametrize("is_announced", [False, True])
+@pytest.mark.parametrize(("size", "is_delayed"), [(6, False), (6, True), (600_000, False)])
+async def test_checksum_in_a_trailer_is_verified(client, size, is_delayed, is_announced):
+    good = b"g" * size
+    for trailers in checksum_headers(good):
+        headers = {"Trailer": ",".join(trailers)} if is_announced else {}
+        for body, status in ((good, 204), (good[1:] + b"b", 400)):
+            response = await put_chunked(client, body, trailers, headers, is_delayed=is_delayed)
+            assert response.status == status
+            assert (await client.get(KEY)).body == good
+
+
+RIGHT_MD5 = digest("md5", b"x")
+
+
+@pytest.mark.parametrize(
+    ("headers", "trailers", "status"),
+    [
+        ({}, {"Note": "no checksum"}, 204),
+        ({}, {"Content-Digest": "crc32c=:AAAAAA==:"}, 400),
+        ({}, {"Content-MD5": "é"}, 400),
+        ({}, {"Content-MD5": "AAAA", "content-md5": RIGHT_MD5}, 400),
+        ({"Content-MD5": RIGHT_MD5}, {"Content-MD5": "AAAA"}, 400),
+        ({"Content-MD5": "AAAA"}, {"Content-MD5": RIGHT_MD5}, 400),
+        ({"Trailer": "Content-Digest"}, {"Content-MD5": RIGHT_MD5}, 400),
+    ],
+)
+async def test_every_sent_or_announced_checksum_must_match(client, headers, trailers, status):
+    assert (await put_chunked(client, b"x", trailers, headers)).status == status
+    assert (await client.get(KEY)).status == (200 if status == 204 else 404)
