@@ -35,6 +35,8 @@ class ObjectPut(NamedTuple):
         ttl_s: if given, it overrides the request's.
         is_sent_back: the entry is from an earlier read, so `ttl_s` is the time that it had left.
         keep: if given, it overrides the request's.
+        is_ttl_unedited: `ttl_s` was read with `context`, so the key's current expiry overrides it.
+        sibling_ms: the `modified_at_ms` of an entry that was one of several siblings.
     """
 
     key: bytes
@@ -43,6 +45,8 @@ class ObjectPut(NamedTuple):
     ttl_s: float | None = None
     is_sent_back: bool = False
     keep: Keep | None = None
+    is_ttl_unedited: bool = False
+    sibling_ms: float | None = None
 
     def own_options(self, options: RequestOptions) -> RequestOptions:
         """The request's options with this write's TTL and kept attributes.
@@ -56,6 +60,12 @@ class ObjectPut(NamedTuple):
             options = structs.replace(options, keep=self.keep)
         if self.ttl_s is None:
             return options
+        if self.is_ttl_unedited and options.keep is not None:
+            options = structs.replace(options, keep=structs.replace(options.keep, ttl=True))
+        elif self.is_ttl_unedited:
+            options = structs.replace(
+                options, keep=Keep(ttl=True), is_keep_implied=True, kept_sibling_ms=self.sibling_ms
+            )
         if self.is_sent_back and self.ttl_s == 0 and options.ttl_s:
             raise BadRequest(
                 "the entry's ttl_s is 0, so it never expires, but the query sets ttl_s: remove one"

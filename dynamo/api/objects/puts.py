@@ -122,7 +122,7 @@ class ObjectPuts(ObjectWrites):
     ) -> Work[PutResult]:
         """Put a value that keeps attributes, preferably from its coordinator's copy of the key."""
         is_conditional = write.condition is not None or properties.consistent
-        needs_read = not (is_conditional or write.context)
+        needs_read = bool(write.options.kept_sibling_ms) or not (is_conditional or write.context)
         need = read_needed(write, properties, keeps_attributes=needs_read)
         if is_conditional and need is None:
             return self._put(write, properties, need, scope)
@@ -220,11 +220,14 @@ class ObjectPuts(ObjectWrites):
             read := versions_read_with(write.context, state, properties.conflicts, now_ms)
         ) is not None:
             versions = read
+        elif write.options.is_keep_implied and not view.expired:
+            versions = []
         elif write.attempt is not None and may_have_taken_effect(state, write.attempt.alias):
             raise AttemptRejected("the versions whose attributes the write keeps no longer exist")
         else:
             raise ConditionFailed(is_stale=True, is_from_stand_ins=view.is_from_stand_ins)
-        return with_kept_attributes(value, keep, versions, state, self._bytes_max)
+        chosen = [one for one in versions if one[1].modified_at_ms == write.options.kept_sibling_ms]
+        return with_kept_attributes(value, keep, chosen or versions, state, self._bytes_max)
 
     def _is_attempt_wanted(self, attempt: Attempt, put: AnyWriteRequest, read_s: float) -> bool:
         self._coordinator.late_attempts.check(Bucket(*put.key[:2]), attempt)

@@ -8,6 +8,7 @@ import codecs
 import json
 import math
 import re
+import zlib
 from contextlib import suppress
 from hashlib import blake2b
 from typing import Any, Final, Generic, TypeVar
@@ -18,6 +19,9 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 from dynamo.core.bulk.embedded_json import JSON_TYPE, embed_json, is_json_type
 from dynamo.core.values import VALUE_ENTRIES_MAX, Link, Value
 from dynamo.errors import BadRequest
+
+SIBLING_MARK: Final = "s"
+"""Ends the `ttl_tag` of an entry that is one of several."""
 
 KEYS_MAX: Final = 1000
 """The most keys in one request."""
@@ -110,6 +114,7 @@ class PutItem(ValueItem):
     deleted: bool | None = None
     json: Raw | UnsetType = UNSET
     keep: list[str] | None = None
+    ttl_tag: str | None = None
 
 
 class BulkRequestBody(Struct, Generic[_T], forbid_unknown_fields=True):
@@ -132,6 +137,7 @@ class BulkSibling(Struct, omit_defaults=True, gc=False):
     ttl_s: float | None = None
     modified_at_ms: int = 0
     deleted: bool = False
+    ttl_tag: str | None = None
 
 
 class BulkResult(Struct, omit_defaults=True, gc=False):
@@ -195,6 +201,14 @@ def bulk_sibling_of(value: Value, now_ms: int, *, as_json: bool = False) -> Bulk
                 embedded, *_fields_of(value, None, None), ttl_s, value.modified_at_ms
             )
     return BulkSibling(UNSET, *json_fields_of(value), ttl_s, value.modified_at_ms)
+
+
+def ttl_tag_of(ttl_s: float, context: bytes) -> str:
+    """A checksum that shows whether a write has the `ttl_s` and context of the same read.
+
+    The stored value cannot show that: `ttl_s` is relative to the read, whose time is unknown.
+    """
+    return f"{zlib.crc32(b'%.3f' % ttl_s, zlib.crc32(context)):08x}"
 
 
 def _embed(value: Value) -> Raw:

@@ -38,6 +38,9 @@ TYPE_RECORD_LEVEL: Final = 15
 GROUPS_LEVEL: Final = 15
 """From this level, a bucket type can have a `group_separator`."""
 
+TTL_TAG_LEVEL: Final = 15
+"""From this level, entries have a `ttl_tag`, which the previous release rejects in a write."""
+
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
 

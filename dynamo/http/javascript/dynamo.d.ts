@@ -102,6 +102,7 @@ export interface Entry {
   indexes?: [name: string, term: string][];
   links?: [string, string, string][];
   ttl_s: number;
+  ttl_tag?: string;
   modified_at_ms: number;
 }
 

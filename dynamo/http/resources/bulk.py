@@ -19,17 +19,18 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk.bulk import (
     CHARSET_MISMATCH,
     KEYS_MAX,
+    SIBLING_MARK,
     BulkRequestBody,
     BulkResponseBody,
     BulkResult,
     DeleteItem,
     KeyItem,
     PutItem,
-    bulk_sibling_of,
     check_metadata,
     from_json,
     has_charset_mismatch,
     to_json,
+    ttl_tag_of,
     value_from_bulk_item,
 )
 from dynamo.core.encoding.codec import decode_context
@@ -57,7 +58,7 @@ from dynamo.http.parameters import QUORUM_PARAMETERS, ObjectParameters, parse_pa
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import JSON, VARY, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.object_view import with_datatype_rendered
+from dynamo.http.resources.object_view import entries_of, with_datatype_rendered
 from dynamo.http.resources.objects import check_n_val
 from dynamo.http.resources.quorum_errors import explain_quorum_error, name_slow_links
 from dynamo.http.resources.retries import only_attempt_of
@@ -113,7 +114,7 @@ class BulkHandlers:
     def get(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Read many keys."""
         parameters = parse_parameters(query)
-        show = partial(render_found, as_json=parameters.as_json)
+        show = partial(render_found, level=self._api.level, as_json=parameters.as_json)
         kind = _BulkKind("GET", _GETS, KeyItem, _name_of, self._api.bulk.get_many, show)
         return self._answer(kind, request, target, parameters)
 
@@ -277,7 +278,21 @@ def object_put_of(item: PutItem, now_ms: int) -> ObjectPut:
     if not is_sent_back:  # releases up to 0.14.0 stored any term, and those must survive
         check_terms(value.indexes)
     keep = None if item.keep is None else parse_keep(item.keep)
-    return ObjectPut(check_key(item.name()), value, context, item.ttl_s, is_sent_back, keep)
+    is_ttl_unedited = False
+    sibling_ms = None
+    if item.ttl_tag and item.context and item.ttl_s is not None:
+        is_ttl_unedited = item.ttl_tag.startswith(ttl_tag_of(item.ttl_s, item.context))
+        sibling_ms = item.modified_at_ms if item.ttl_tag.endswith(SIBLING_MARK) else None
+    return ObjectPut(
+        check_key(item.name()),
+        value,
+        context,
+        item.ttl_s,
+        is_sent_back,
+        keep,
+        is_ttl_unedited,
+        sibling_ms,
+    )
 
 
 def _delete_of(item: DeleteItem, _now_ms: int) -> ObjectDelete:
@@ -301,18 +316,16 @@ def rendering_steps(view: ObjectView) -> int:
     return steps
 
 
-def render_found(result: BulkResult, view: ObjectView, *, as_json: bool) -> None:
+def render_found(result: BulkResult, view: ObjectView, *, level: int, as_json: bool) -> None:
     """Fill in the result of a key that was read. `as_json` is the parameter `json`."""
     result.status = 404
     result.context = view.context
     if view.exists:
-        values = with_datatype_rendered(view).values
-        now_ms = view.now_ms
+        values = result.values = entries_of(with_datatype_rendered(view), level, as_json=as_json)
         result.status = 200 if len(values) == 1 else 300
         if len(values) > 1 and view.is_causal:
             result.conflict_policy = "causal"
         result.etag = view.etag()
-        result.values = [bulk_sibling_of(value, now_ms, as_json=as_json) for _, value in values]
     if view.is_from_stand_ins:
         result.primaries = 0
 

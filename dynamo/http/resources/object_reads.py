@@ -156,7 +156,7 @@ class ObjectReadHandlers:
             return html_status_reply(406, HOW_TO_READ_SIBLINGS)
         if refusal := precondition_reply(request, view, VARY_SIBLINGS, self._api.wall_ms()):
             return refusal
-        return siblings_reply(view, target, form, self._random_boundary())
+        return siblings_reply(view, target, form, self._random_boundary(), self._api.level)
 
     def _random_boundary(self) -> str:
         return random_name(self._api.random_bits(DRAWN_BITS))

@@ -4,7 +4,15 @@ from binascii import b2a_base64
 
 from msgspec.structs import replace
 
-from dynamo.core.bulk.bulk import BYTES_MAX, bulk_sibling_of, to_json
+from dynamo.core.bulk.bulk import (
+    BYTES_MAX,
+    SIBLING_MARK,
+    BulkSibling,
+    bulk_sibling_of,
+    to_json,
+    ttl_tag_of,
+)
+from dynamo.core.cluster.levels import TTL_TAG_LEVEL
 from dynamo.core.datatypes.as_objects import render_value
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import value_bytes
@@ -48,7 +56,19 @@ def with_datatype_rendered(view: ObjectView) -> ObjectView:
     return replace(view, values=values)
 
 
-def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str) -> HttpReply:
+def entries_of(view: ObjectView, level: int, *, as_json: bool = False) -> list[BulkSibling]:
+    """The JSON form of a key's values, at the cluster's feature level."""
+    entries = [bulk_sibling_of(value, view.now_ms, as_json=as_json) for _, value in view.values]
+    mark = SIBLING_MARK if len(entries) > 1 else ""
+    for entry in entries:
+        if entry.ttl_s is not None and level >= TTL_TAG_LEVEL:
+            entry.ttl_tag = ttl_tag_of(entry.ttl_s, view.context) + mark
+    return entries
+
+
+def siblings_reply(
+    view: ObjectView, target: PathNames, form: str, boundary: str, level: int
+) -> HttpReply:
     """The answer with all siblings.
 
     Args:
@@ -56,6 +76,7 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
         target: the names in the path.
         form: `text/plain` for their tags, `multipart/mixed` or `application/json` for the values.
         boundary: between the parts of `multipart/mixed`.
+        level: the cluster's feature level.
     """
     current = view.as_resource_state()
     lines = version_header_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
@@ -71,7 +92,7 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
                 f"siblings exceed the limit of {BYTES_MAX} bytes for JSON responses;"
                 " use Accept: multipart/mixed\n",
             )
-        values = [bulk_sibling_of(value, view.now_ms) for _, value in view.values]
+        values = entries_of(view, level)
         return HttpReply(300, JSON + lines, to_json({"values": values, "context": view.context}))
     return HttpReply(
         300,

@@ -81,7 +81,7 @@ class RangeHandlers:
             if share.is_pause_due:
                 await share.pause()
             if not isinstance(outcome, DynamoError):
-                render_found(result, outcome, as_json=parameters.as_json)
+                render_found(result, outcome, level=api.level, as_json=parameters.as_json)
                 continue
             weaker = None
             if isinstance(outcome, QuorumError):

@@ -161,6 +161,8 @@ class _BucketTrial:
         chosen = {}
         for key, found in before.items():
             chosen[key] = self._rng.choice([one for one in found.entries if "deleted" not in one])
+            if self._rng.random() < 0.5:  # as from a client that drops unknown fields
+                chosen[key].pop("ttl_tag", None)
             self._seen["with siblings"] += len(found.entries) > 1
         errors = await self._send_back(
             {key: chosen[key] | {"context": before[key].context} for key in KEYS}
@@ -204,4 +206,5 @@ class _BucketTrial:
 
 
 def _content_of(entry):
-    return {name: value for name, value in entry.items() if name not in ("modified_at_ms", "ttl_s")}
+    of_the_read = ("modified_at_ms", "ttl_s", "ttl_tag")
+    return {name: value for name, value in entry.items() if name not in of_the_read}

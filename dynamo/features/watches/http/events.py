@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from msgspec import Raw
 
 from dynamo.api.api import Api
-from dynamo.core.bulk.bulk import bulk_sibling_of, encode_text_or_binary, to_json
+from dynamo.core.bulk.bulk import encode_text_or_binary, to_json
 from dynamo.core.datatypes.as_objects import as_json_value
 from dynamo.core.datatypes.as_objects import to_json as datatype_to_json
 from dynamo.core.datatypes.members.chunked import is_chunked
@@ -16,7 +16,7 @@ from dynamo.core.values import value_bytes
 from dynamo.core.watch_limits import EVENT_BYTES_MAX
 from dynamo.errors import DynamoError
 from dynamo.http.failures import reply_for_error
-from dynamo.http.resources.object_view import with_datatype_rendered
+from dynamo.http.resources.object_view import entries_of, with_datatype_rendered
 
 _Document = dict[str, object]
 
@@ -48,8 +48,7 @@ class JsonEventRenderer:
         properties = self._api.buckets.properties(key.bucket_type, key.bucket)
         content = view.content
         if content is None or content.kind != properties.everything.get("datatype"):
-            view = with_datatype_rendered(view)
-            values = [bulk_sibling_of(one, view.now_ms, as_json=as_json) for _, one in view.values]
+            values = entries_of(with_datatype_rendered(view), self._api.level, as_json=as_json)
             policy = {"conflict_policy": "causal"} if len(values) > 1 and view.is_causal else {}
             return {"values": values, "context": view.context, **policy}
         value = datatype_to_json(as_json_value(content.root.visible_value(content.kind)))

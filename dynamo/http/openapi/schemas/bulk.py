@@ -53,6 +53,10 @@ _MEANINGS: Final = {
         "The attributes to keep from the values that the write replaces, with the items of the"
         " query parameter `keep`, which it overrides."
     ),
+    "ttl_tag": (
+        "An opaque tag. A write with this tag, and with the `ttl_s` and context of the same read,"
+        " keeps the key's current expiry."
+    ),
     "modified_at_ms": "When the value was written, in milliseconds since the Unix epoch.",
     "status": ("The HTTP status that a request for this key alone would have returned."),
     "values": "The value if the status is 200, or all siblings if it is 300.",

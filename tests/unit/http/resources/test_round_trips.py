@@ -86,7 +86,7 @@ def random_properties(rng, kind):
 async def observe(client, bucket, clock):
     """What reads of the key return, with the instant of expiry instead of the time that is left."""
     entry, _ = await read(client, bucket)
-    del entry["modified_at_ms"]
+    del entry["modified_at_ms"], entry["ttl_tag"]
     if entry["ttl_s"]:
         entry["expires_at_ms"] = clock.now_ms + round(1000 * entry.pop("ttl_s"))
     as_datatype = await client.get(f"{bucket}/datatypes/k")
