@@ -48,7 +48,11 @@ from dynamo.errors import BadRequest
 from dynamo.features.redis.node.script_runner import ScriptRunner
 from dynamo.features.redis.rules.command import KeyAccess
 from dynamo.features.redis.rules.replies import Failure
-from dynamo.features.redis.rules.scripts import STEPS_MAX, ScriptInputs, failed_script_result
+from dynamo.features.redis.rules.scripts import (
+    PROGRAM_STEPS_MAX,
+    ScriptInputs,
+    failed_script_result,
+)
 from dynamo.node.extensions.transactions.attempt import Decision, Operations, Outcomes
 from dynamo.node.extensions.transactions.queue import KEYS_MAX
 
@@ -56,7 +60,7 @@ OPERATIONS_MAX: Final = 2**16
 WRITTEN_BYTES_MAX: Final = 64 * 2**20
 
 RUNS_MAX: Final = 100
-ALL_RUNS_STEPS_MAX: Final = 10 * STEPS_MAX
+ALL_RUNS_STEPS_MAX: Final = 5 * PROGRAM_STEPS_MAX
 """The limits on the runs of one program that need a guess, and on the CPU time of its scripts."""
 
 _GUESSES_MAX: Final = 4096

@@ -100,9 +100,11 @@ class Sandbox:
         with self._charge_cpu_time(work):
             self._require_compiled(source)
 
-    def run(self, script: Script, call: Call, seed: int, work: WorkCounter) -> bytes:
+    def run(
+        self, script: Script, call: Call, seed: int, work: WorkCounter, steps_max: int = STEPS_MAX
+    ) -> bytes:
         """Run a script and return its encoded reply; see `Interpreter`."""
-        with self._charge_cpu_time(work):
+        with self._charge_cpu_time(work, steps_max):
             self._require_compiled(script.source)
             self._given_bytes = 0
             keys = self._lua_table(script.keys)
@@ -132,20 +134,20 @@ class Sandbox:
         )
 
     @contextmanager
-    def _charge_cpu_time(self, work: WorkCounter) -> Iterator[None]:
+    def _charge_cpu_time(self, work: WorkCounter, steps_max: int = STEPS_MAX) -> Iterator[None]:
         """Charge the CPU time of the `with` block to `work`.
 
         Python's garbage collector is off meanwhile, so that a script is never charged for a
         collection.
         """
-        if work.steps >= STEPS_MAX:
+        if work.steps >= steps_max:
             raise Failure(TOO_LONG)
         if self._runtime is None or self._runtime.get_memory_used() > _KEPT_BYTES_MAX:
             self._renew_runtime()
             work.steps += _NEW_RUNTIME_STEPS
         collects = gc.isenabled()
         began_s = thread_time()
-        self._deadline_s = began_s + (STEPS_MAX - work.steps) / _STEPS_PER_S
+        self._deadline_s = began_s + (steps_max - work.steps) / _STEPS_PER_S
         gc.disable()
         try:
             yield
@@ -156,7 +158,7 @@ class Sandbox:
             spent = int((ended_s - began_s + self.uncounted_s) * _STEPS_PER_S)
             steps = max(spent - spent % _ROUNDED_STEPS, _SCRIPT_STEPS)
             if ended_s >= self._deadline_s:
-                steps = max(steps, STEPS_MAX - work.steps)
+                steps = max(steps, steps_max - work.steps)
             work.steps += steps
             self.uncounted_s = max(spent - steps, 0) / _STEPS_PER_S
 

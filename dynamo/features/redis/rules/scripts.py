@@ -70,10 +70,14 @@ SOURCE_BYTES_MAX: Final = 32 * 2**10
 STEPS_MAX: Final = 200_000
 """The CPU limit in microseconds for all scripts of one update, including their commands."""
 
+PROGRAM_STEPS_MAX: Final = 5 * STEPS_MAX
+"""The same for one run of a program. Job queues move their whole backlog in one script."""
+
 NOT_COMPILED: Final = "ERR Error compiling script (new function)"
 TOO_LONG: Final = (
     f"UNSUPPORTED the script timed out and had no effect; the CPU limit is {STEPS_MAX / 1e6} s,"
-    " including its commands, so do less work per script or MULTI"
+    f" or {PROGRAM_STEPS_MAX / 1e6} s with several keys, including its commands, so do less work"
+    " per script or MULTI"
 )
 
 _CONTESTED: Final = (
@@ -93,11 +97,13 @@ A script can catch a `Failure` that is returned. One that is raised aborts the s
 class Interpreter(Protocol):
     """Runs Lua."""
 
-    def run(self, script: Script, call: Call, seed: int, work: WorkCounter) -> bytes:
+    def run(
+        self, script: Script, call: Call, seed: int, work: WorkCounter, steps_max: int = STEPS_MAX
+    ) -> bytes:
         """The encoded reply of a script. `seed` is for `math.random`.
 
         Raises:
-            Failure: the script ended with an error, or `work` reached the CPU limit `STEPS_MAX`.
+            Failure: the script ended with an error, or `work` reached the CPU limit `steps_max`.
         """
 
 
@@ -168,7 +174,7 @@ def run_script_on_keys(
     caller = _ProgramCaller(script, *inputs, channels)
     caller.database = database
     caller.keys = keys
-    reply = interpreter.run(script, caller.call, inputs.seed, work)
+    reply = interpreter.run(script, caller.call, inputs.seed, work, PROGRAM_STEPS_MAX)
     return Result(0, reply, messages=(*channels.messages,))
 
 

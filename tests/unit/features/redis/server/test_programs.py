@@ -237,3 +237,22 @@ async def test_merging_database_refuses_moves_but_still_renames_and_intersects()
         replies = await at.client.pipeline(("MULTI",), ("SINTER", "a", "c"), ("EXEC",))
         assert replies[-1] == [await at.client.ask("SINTER", "a", "c")] == [[b"2"]]
         assert await at.client.ask("EXISTS", "b") == 0
+
+
+async def test_script_on_several_keys_has_the_larger_cpu_limit(monkeypatch):
+    now_s = 0.0
+
+    def call_slowly(*arguments):
+        nonlocal now_s
+        now_s += 0.1
+        return apply(*arguments)
+
+    apply = replay._Run.apply
+    monkeypatch.setattr(replay._Run, "apply", call_slowly)
+    monkeypatch.setattr("dynamo.features.redis.lua.sandbox.thread_time", lambda: now_s)
+    monkeypatch.setattr("dynamo.features.redis.lua.sandbox._STEPS_PER_S", 10**6)
+    count = "for at = 1, ARGV[1] do redis.call('incr', KEYS[at % 2 + 1]) end return 1"
+    async with front_end() as at:
+        assert await at.client.ask("EVAL", count, 2, "a", "b", 8) == 1
+        assert (await at.client.ask("EVAL", count, 2, "a", "b", 20)).code == "UNSUPPORTED"
+        assert await at.client.ask("MGET", "a", "b") == [b"4", b"4"]
