@@ -87,10 +87,8 @@ def make_replace_operation(
 def with_attempt(
     operation: ReplaceObject, attempt: Attempt | None, value: Value, options: RequestOptions
 ) -> ReplaceObject:
-    """Make a write of `value` retryable, if it has an attempt."""
-    if attempt is None:
+    """Make a write of `value` in a consistent bucket retryable, if it has an attempt."""
+    if attempt is None or not operation.is_ordered:
         return operation
-    if not operation.is_ordered:
-        return replace(operation, attempt=attempt)
     attempt = attempt.with_fingerprint(value, operation.condition, options.ttl_s, options.keep)
     return replace(operation, attempt=attempt)

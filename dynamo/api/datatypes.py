@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -9,13 +10,13 @@ from dynamo.api.buckets import BucketService
 from dynamo.api.contexts import context_for_key, key_hash_for
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import ObjectService
+from dynamo.api.retries import write_once
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import plain_object_placeholder
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.selector import select_members
 from dynamo.core.datatypes.operations import (
-    IdentifiedUpdate,
     ReadKey,
     Refusal,
     Update,
@@ -164,7 +165,7 @@ class DatatypeService:
         return_content: bool = False,
         attempt: Attempt | None = None,
     ) -> DatatypeView:
-        """Apply all operations or none. Without `attempt`, any primary may coordinate the update.
+        """Apply all operations or none.
 
         If the request or the bucket has a TTL, the key's time to live starts again.
 
@@ -175,6 +176,11 @@ class DatatypeService:
             OutcomeUnknown: a copy of this attempt may have been applied already.
         """
         node = self._node
+        if attempt is not None:
+            apply = partial(
+                self.apply_operations, key, update, options, return_content=return_content
+            )
+            return await write_once(node, key, attempt, scope, apply)
         properties = self._properties(key.bucket_type, key.bucket)
         at_ms = expires_at_ms(node, properties, options)
         operations = update.operations
@@ -189,14 +195,10 @@ class DatatypeService:
         )
         context = None if update.context is None else dict(context_for_key(key, update.context))
         change = Update(operations, context, is_atomic=True)
-        if attempt is not None:
-            change = IdentifiedUpdate(operations, context, is_atomic=True, attempt=attempt)
         deadline_s = node.ctx.clock_s() + scope.timeout_s
         read, write = _update_quorums(properties, options)
         while True:
-            request = node.coordinator.update(
-                key, change, read, write, scope, needs_first_primary=attempt is not None
-            )
+            request = node.coordinator.update(key, change, read, write, scope)
             # Assume that a primary answers. If this node coordinates the read, it replaces the 1
             # with the number of primaries that answered.
             request.primaries = 1

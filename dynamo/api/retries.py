@@ -1,24 +1,76 @@
-"""Decides whether the writes to a bucket can be retried (`core/retries/`)."""
+"""Applies each write with an idempotency key once, and says which ones can be retried."""
 
-from typing import Final
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final, TypeVar
 
 from msgspec import Struct
 
 from dynamo.api.buckets import BucketService
+from dynamo.api.client_source import current_client
+from dynamo.api.fairness.waits import require_write_is_wanted_after_read
+from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.datatypes.operations import IdentifiedUpdate
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key
-from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.ids import Bucket, Key
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.ledger import retry_window_ms
-from dynamo.errors import DeadlineExceeded, DynamoError
+from dynamo.errors import DynamoError, OutcomeUnknown
 from dynamo.node.node import Node
 from dynamo.node.requests.scope import RequestScope
 
-_CLAIMS_BUCKET: Final = b"bulk-writes"
-_CLAIM_READ: Final = ReadQuorum(n=3, r=1, pr=0, sloppy=True)
-_CLAIM_WRITE: Final = WriteQuorum(n=3, w=1, dw=0, pw=0, sloppy=True)
-_CLAIM_SHARE_OF_TIMEOUT: Final = 0.25
+_CLAIM_SHARE_OF_TIMEOUT: Final = 0.5
+
+_T = TypeVar("_T")
+
+
+def supports_retries(bucket_type: bytes, properties: Properties) -> bool:
+    """Whether a later attempt of a put or delete can cancel or replay an earlier one.
+
+    Deletes of data types and Redis keys are updates, which cannot be cancelled.
+    """
+    return properties.consistent or not (properties.datatype or bucket_type == REDIS_TYPE)
+
+
+async def write_once(
+    node: Node,
+    key: Key,
+    attempt: Attempt | None,
+    scope: RequestScope,
+    write: Callable[[RequestScope], Awaitable[_T]],
+    find_result: Callable[[RequestScope], Awaitable[_T | None]] | None = None,
+) -> _T:
+    """Call `write`, unless another copy of its attempt may have begun. For keys without a ledger.
+
+    For a copy, `find_result` may show that the write has been stored. Both get the remaining scope.
+
+    Raises:
+        OutcomeUnknown: the request is a copy, and the result of the first one is not known.
+    """
+    if attempt is None:
+        return await write(scope)
+    node.coordinator.late_attempts.check_flushes(Bucket(*key[:2]), attempt)
+    began_s = node.ctx.clock_s()
+    scope = scope.with_grace_started(node.stopwatch_s())
+    release = await node.write_claims.claim(
+        node.coordinator.encode_key(key), attempt, _CLAIM_SHARE_OF_TIMEOUT * scope.timeout_s
+    )
+    waited_s = node.ctx.clock_s() - began_s
+    scope = scope.with_timeout(max(scope.timeout_s - waited_s, 0.0))
+    if release is None:
+        with suppress(DynamoError):  # a definite error would deny the first copy's effect
+            if find_result is not None and (result := await find_result(scope)) is not None:
+                return result
+        raise OutcomeUnknown(
+            "an earlier copy of this request may have been applied; read the data to find out"
+        )
+    try:
+        if (client := current_client()) is not None:
+            require_write_is_wanted_after_read(client, waited_s)
+        return await write(scope)
+    except DynamoError as error:
+        if error.definite:
+            release()
+        raise
 
 
 class RetrySupport(Struct, frozen=True):
@@ -42,34 +94,24 @@ class RetryService:
         """Describe a bucket's support for retries."""
         properties = self._properties(*bucket)
         return RetrySupport(
-            supported=not self.why_unsupported(bucket),
+            supported=supports_retries(bucket.bucket_type, properties),
             consistent=properties.consistent,
             conflict_policy=properties.conflict_policy,
             time_ms=self._node.cluster_ms(),
             window_ms=retry_window_ms(self._node.cluster.stragglers_s_max),
         )
 
-    async def claim_bulk_write(self, attempt: Attempt, timeout_s: float) -> None:
-        """Raise an error that is not `definite` if another copy of a bulk write may have begun.
-
-        A bulk write has no single coordinator. So it first sends an empty update, which stores
-        nothing, to a key that is named after its idempotency key. That key's coordinator recognizes
-        a copy (`resent_updates.py`). If it does not respond, the write goes ahead.
-        """
-        request = self._node.coordinator.update(
-            Key(DEFAULT_BUCKET_TYPE, _CLAIMS_BUCKET, attempt.key),
-            IdentifiedUpdate((), attempt=attempt),
-            _CLAIM_READ,
-            _CLAIM_WRITE,
-            RequestScope(_CLAIM_SHARE_OF_TIMEOUT * timeout_s),
-            needs_first_primary=True,
-        )
-        request.is_counted = False
-        try:
-            await request
-        except DynamoError as error:
-            if not (error.definite or isinstance(error, DeadlineExceeded)):
-                raise
+    def write_in_bulk_once(
+        self,
+        bucket: Bucket,
+        attempt: Attempt | None,
+        timeout_s: float,
+        write: Callable[[float], Awaitable[_T]],
+    ) -> Awaitable[_T]:
+        """`write_once` for several keys. `write` gets the remaining time."""
+        key = Key(*bucket, attempt.key if attempt else b"")
+        scope = RequestScope(timeout_s)
+        return write_once(self._node, key, attempt, scope, lambda left: write(left.timeout_s))
 
     def was_never_valid(self, attempt: Attempt) -> bool:
         """Whether an idempotency key has been outside the retry window since the cluster began."""
@@ -80,13 +122,3 @@ class RetryService:
             placement.born_ms if placement and placement.born_ms <= node.cluster_ms() else 0
         )
         return not founded_ms - margin_ms <= attempt.time_ms <= node.cluster_ms() + margin_ms
-
-    def why_unsupported(self, bucket: Bucket) -> str:
-        """The reason why a bucket's writes cannot be retried, or an empty string if they can."""
-        properties = self._properties(*bucket)
-        if properties.consistent:
-            return ""
-        # Deletes in the following buckets are data type updates, which cannot be cancelled.
-        if properties.datatype or bucket.bucket_type == REDIS_TYPE:
-            return "writes to data types and Redis databases cannot be retried"
-        return ""

@@ -1,12 +1,15 @@
 """Deletes and touches, the two writes that carry no value."""
 
+from functools import partial
+
 from msgspec import structs
 
 from dynamo.api.conditions import condition_for_key, options_for_condition
 from dynamo.api.contexts import context_for_key
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects.writes import ObjectWrites
-from dynamo.core.buckets.properties import RequestOptions
+from dynamo.api.retries import write_once
+from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.datatypes.operations import TouchObject
 from dynamo.core.encoding.codec import CounterContext, is_context_of_miss
 from dynamo.core.ids import Key
@@ -50,7 +53,7 @@ class ObjectDeletes(ObjectWrites):
         properties = self._properties(key.bucket_type, key.bucket)
         if condition is not None:
             options = options_for_condition(options, properties, is_delete=True)
-        read, quorum = properties.delete_quorums(options)
+        properties.delete_quorums(options)  # refuses an invalid quorum
         write = Write(
             key,
             Value(body=b"", content_type="", modified_at_ms=self._node.wall_ms(), deleted=True),
@@ -70,11 +73,21 @@ class ObjectDeletes(ObjectWrites):
             if condition is not None:
                 await self.require_condition(key, condition, options, scope)
             return DeleteResult(was_there=False)
+        datatype = "counter" if isinstance(context, CounterContext) else properties.datatype
+        run = partial(self._delete, datatype)
+        if attempt is None or properties.consistent:
+            return await run(write, properties, scope)
+        return await self._write_once(write, properties, scope, run, lambda *_: DeleteResult(True))
+
+    async def _delete(
+        self, datatype: str, write: Write, properties: Properties, scope: RequestScope
+    ) -> DeleteResult:
+        read, quorum = properties.delete_quorums(write.options)
+        attempt = write.attempt
         if (need := read_needed(write, properties)) is not None:
-            reading = self._read_and_plan(write, properties, need, scope)
-            plan, scope = await self._guard_against_copies(write, properties, reading)
+            plan, scope = await self._read_and_plan(write, properties, need, scope)
             attempt = plan.attempt
-        if condition is not None or properties.consistent:
+        if write.condition is not None or properties.consistent:
             request = self._make_replace_request(
                 write, write.value, attempt, properties, read, quorum, scope
             )
@@ -87,13 +100,13 @@ class ObjectDeletes(ObjectWrites):
             return DeleteResult(result.existed, replication)
         try:
             return await self._coordinator.delete(
-                key,
+                write.key,
                 write.context,
                 read,
                 quorum,
                 properties.conflicts,
                 scope,
-                datatype="counter" if isinstance(context, CounterContext) else properties.datatype,
+                datatype=datatype,
                 attempt=attempt,
             )
         finally:
@@ -129,10 +142,9 @@ class ObjectDeletes(ObjectWrites):
             if result.is_replay:
                 at_ms = result.expires_at_ms
             return TouchResult(result.existed, left_ms=self._ttl_left_ms(at_ms))
+        touch = partial(self._coordinator.touch, key, at_ms, read, write, properties.conflicts)
         try:
-            touched = await self._coordinator.touch(
-                key, at_ms, read, write, properties.conflicts, scope
-            )
+            touched = await write_once(self._node, key, attempt, scope, touch)
         finally:
             if self._gate.kept:
                 self._gate.release_kept()

@@ -108,14 +108,22 @@ class ObjectPuts(ObjectWrites):
             return_object,
             may_omit_object,
         )
-        if options.keep is not None:
-            if context is None or not is_context_of_miss(context):
-                return self._put_keeping(write, properties, scope)
+        if options.keep is not None and context is not None and is_context_of_miss(context):
             write.options = structs.replace(options, keep=None)  # it replaces no value
+        if attempt is not None and not properties.consistent:
+            return self._write_once(write, properties, scope, self._start, self._result_of_copy)
+        return self._start(write, properties, scope)
+
+    def _start(self, write: Write, properties: Properties, scope: RequestScope) -> Work[PutResult]:
+        if write.options.keep is not None:
+            return self._put_keeping(write, properties, scope)
         if (need := read_needed(write, properties)) is None:
-            return self._send(write, WritePlan(attempt), properties, scope)
-        work = self._put(write, properties, need, scope)
-        return self._guard_against_copies(write, properties, work)
+            return self._send(write, WritePlan(write.attempt), properties, scope)
+        return self._put(write, properties, need, scope)
+
+    def _result_of_copy(self, write: Write, view: ObjectView, own: Value) -> PutResult:
+        left_ms = self._ttl_left_ms(own.expires_at_ms)
+        return PutResult(view if write.return_object else None, left_ms)
 
     def _put_keeping(
         self, write: Write, properties: Properties, scope: RequestScope
@@ -124,13 +132,9 @@ class ObjectPuts(ObjectWrites):
         is_conditional = write.condition is not None or properties.consistent
         needs_read = bool(write.options.kept_sibling_ms) or not (is_conditional or write.context)
         need = read_needed(write, properties, keeps_attributes=needs_read)
-        if is_conditional and need is None:
-            return self._put(write, properties, need, scope)
         if needs_read or is_conditional:
-            work = self._put(write, properties, need, scope)
-        else:
-            work = self._read_if_coordinator_lacks_versions(write, properties, need, scope)
-        return self._guard_against_copies(write, properties, work)
+            return self._put(write, properties, need, scope)
+        return self._read_if_coordinator_lacks_versions(write, properties, need, scope)
 
     async def _read_if_coordinator_lacks_versions(
         self, write: Write, properties: Properties, need: PriorRead | None, scope: RequestScope

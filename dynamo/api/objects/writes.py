@@ -1,7 +1,11 @@
 """The steps that puts and deletes share: the read before a write, and conditional writes."""
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
+
+from msgspec import structs
 
 from dynamo.api.client_source import current_client
 from dynamo.api.conditions import (
@@ -13,9 +17,11 @@ from dynamo.api.conditions import (
 from dynamo.api.fairness.waits import require_write_is_wanted_after_read
 from dynamo.api.keys import KeyRequest, Work
 from dynamo.api.objects.reads import ObjectReads
+from dynamo.api.retries import supports_retries, write_once
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.objects.views import ObjectView
 from dynamo.core.objects.write_plan import (
     PriorRead,
     PriorReadResult,
@@ -23,15 +29,15 @@ from dynamo.core.objects.write_plan import (
     WritePlan,
     plan_write,
     require_condition_holds,
+    stored_copy,
 )
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.retries.attempts import Attempt
-from dynamo.core.retries.recent_attempts import resent_copy_error
 from dynamo.core.values import Keep, Value
 from dynamo.core.versioning.conditions import (
     Condition,
 )
-from dynamo.errors import ConditionFailed, DeadlineExceeded
+from dynamo.errors import DeadlineExceeded
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.scope import RequestScope
 
@@ -57,26 +63,41 @@ class ObjectWrites(ObjectReads):
         deadline_s = clock_s() + scope.timeout_s
         properties = self._properties(*key[:2])
         options = options_for_condition(options, properties)
-        view, _ = await self._read_before_write(key, options, scope)
+        view = (await self._read_before_write(key, options, scope)).view
         left_s = deadline_s - clock_s()
         if left_s <= 0:
             raise DeadlineExceeded(definite=True)
         require_condition_holds(condition_for_key(key, condition), view, properties)
         return left_s
 
-    def _guard_against_copies(
-        self, write: Write, properties: Properties, work: Work[_T]
-    ) -> Work[_T]:
-        """Wrap a write whose condition this node may check itself, in the read before the write.
+    async def _write_once(
+        self,
+        write: Write,
+        properties: Properties,
+        scope: RequestScope,
+        run: Callable[[Write, Properties, RequestScope], Work[_T]],
+        result_from: Callable[[Write, ObjectView, Value], _T],
+    ) -> _T:
+        """Run a write with an idempotency key in an ordinary bucket.
 
-        If it is a resent copy, a failed condition may be due to the first copy's success.
+        A copy succeeds if a write quorum still has its value, which `result_from` then receives.
         """
-        attempt = write.attempt
-        if attempt is None or attempt.number > 1 or properties.consistent:
-            return work
-        if self._coordinator.late_attempts.record_and_check_for_copy(write.key, attempt):
-            return _with_unknown_outcome_if_refused(work)
-        return work
+        key, attempt = write.key, write.attempt
+        assert attempt is not None, "the caller has checked it"
+        if not supports_retries(key.bucket_type, properties):
+            write.attempt = None
+        elif not write.is_late_retry:
+            self._coordinator.late_attempts.check(Bucket(*key[:2]), attempt)
+
+        async def find_result(left: RequestScope) -> _T | None:
+            needed = properties.write_quorum(write.options).required_acks
+            options = structs.replace(write.options, r=needed, pr=needed)
+            seen = await self._read_before_write(key, options, left)
+            own = stored_copy(write, attempt, seen.view) if seen.holders >= needed else None
+            return None if own is None else result_from(write, seen.view, own)
+
+        start = partial(run, write, properties)
+        return await write_once(self._node, key, attempt, scope, start, find_result)
 
     def _is_late_retry(self, attempt: Attempt, properties: Properties) -> bool:
         return not properties.consistent and self._coordinator.late_attempts.needs_record(attempt)
@@ -105,10 +126,14 @@ class ObjectWrites(ObjectReads):
         self, key: Key, options: RequestOptions, scope: RequestScope
     ) -> PriorReadResult:
         def make_result(request: KeyRequest[Any]) -> PriorReadResult:
-            return PriorReadResult(self.view_of_finished_read(request), request.majority_votes)
+            return PriorReadResult(
+                self.view_of_finished_read(request), request.majority_votes, request.holders
+            )
 
         async def make_result_in_steps(request: KeyRequest[Any]) -> PriorReadResult:
-            return PriorReadResult(await self.read_uncounted(request), request.majority_votes)
+            return PriorReadResult(
+                await self.read_uncounted(request), request.majority_votes, request.holders
+            )
 
         return await self.read(
             key, options, scope, make_result, make_result_in_steps, returns_value=False
@@ -149,10 +174,3 @@ class ObjectWrites(ObjectReads):
 
     def _ttl_left_ms(self, at_ms: int | None) -> int | None:
         return None if at_ms is None else max(at_ms - self._cluster_ms(), 0)
-
-
-async def _with_unknown_outcome_if_refused(work: Work[_T]) -> _T:
-    try:
-        return await work
-    except ConditionFailed:
-        raise resent_copy_error() from None

@@ -35,6 +35,9 @@ namespace of their own."""
 TYPE_RECORD_LEVEL: Final = 15
 """From this level, each node stores the definitions of the bucket types in its settings."""
 
+CLAIMS_LEVEL: Final = 15
+"""A node whose release supports this level witnesses claims, whatever the cluster's level."""
+
 GROUPS_LEVEL: Final = 15
 """From this level, a bucket type can have a `group_separator`."""
 

@@ -64,10 +64,11 @@ class PriorRead(NamedTuple):
 
 
 class PriorReadResult(NamedTuple):
-    """What the read before a write found, and how many primaries answered it."""
+    """What the read before a write found, and how many primaries answered or hold all of it."""
 
     view: ObjectView
     primaries: int
+    holders: int = 0
 
 
 class WritePlan(Struct, gc=False):
@@ -158,6 +159,14 @@ def plan_write(
     if write.condition is not None and need.checks_condition:
         require_condition_holds(write.condition, view, properties, write.attempt)
     return plan
+
+
+def stored_copy(write: Write, attempt: Attempt, view: ObjectView) -> Value | None:
+    """The value or tombstone of a write's earlier copy or attempt, if its key still shows it."""
+    earlier = earlier_attempts(view.state, attempt.alias)
+    content = write.value.deleted, write.value.body  # a client may have reused the idempotency key
+    own = (value for dot, value in view.values if dot in earlier)
+    return next((value for value in own if (value.deleted, value.body) == content), None)
 
 
 def require_condition_holds(

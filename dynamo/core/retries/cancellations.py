@@ -6,7 +6,7 @@ number. Attempt n adds (hash, n - 1) to the key's clock, and reads hide every va
 clock covers. Clocks only grow, so an attempt stays cancelled however late it arrives, even after
 the retry itself has been replaced.
 
-HTTP libraries and proxies also resend an attempt unchanged. Such *copies* have the same alias. A
+A network partition can let two *copies* of one attempt be stored. They have the same alias. A
 coordinator replaces the copies that it holds, and reads return only one of any that remain.
 """
 

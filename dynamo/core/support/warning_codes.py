@@ -75,8 +75,7 @@ class WarningCode(StrEnum):
     )
     NOT_RETRYABLE = (
         "not-retryable",
-        "The write's [idempotency key](../http/retries.md) cannot be honoured, so a retry"
-        " would be rejected.",
+        "The write has an [idempotency key](../http/retries.md), but a retry would be rejected.",
     )
     VALUES_OMITTED = (
         "values-omitted",

@@ -174,10 +174,9 @@ class BulkHandlers:
             except BadRequest as error:
                 failures.append((result, error.with_traceback(None), access))
         bucket = Bucket(target.bucket_type, target.bucket)
-        if attempt is not None:
-            await self._api.retries.claim_bulk_write(attempt, deadline_s - self._clock_s())
+        run = partial(kind.run, bucket, arguments, parameters.options)
         left_s = deadline_s - self._clock_s()
-        outcomes = await kind.run(bucket, arguments, parameters.options, left_s)
+        outcomes = await self._api.retries.write_in_bulk_once(bucket, attempt, left_s, run)
         for result, argument, done in zip(begun, arguments, outcomes, strict=True):
             share.steps += rendering_steps(done) if type(done) is ObjectView else _KEY_STEPS
             if share.is_pause_due:

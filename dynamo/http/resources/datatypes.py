@@ -23,10 +23,8 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import WHOLE_NUMBER, ObjectParameters, parse_query
 from dynamo.http.paths import PathNames
 from dynamo.http.render import (
-    DRAWN_BITS,
     object_path,
     quote_path_part,
-    random_name,
     ttl_header_line,
 )
 from dynamo.http.reply import (
@@ -43,7 +41,7 @@ from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.members import continuation_of, parse_member_query, require_member_limit
 from dynamo.http.resources.objects import ObjectHandlers
 from dynamo.http.resources.replication import report_replication
-from dynamo.http.resources.retries import only_attempt_of
+from dynamo.http.resources.retries import generated_key, only_attempt_of
 from dynamo.http.warning_texts import ignored_parameters
 
 OPERATIONS_BYTES_MAX: Final = 4 * 2**20
@@ -114,10 +112,8 @@ class DatatypeHandlers:
             parameters = replace(parameters, waited_s=request.waited_s)
         precision = self._bucket_property(target, "hll_precision")
         update = parse_update(body, kind, precision if type(precision) is int else HLL_PRECISION)
-        made = target
-        if not target.key:
-            made = replace(target, key=random_name(self._api.random_bits(DRAWN_BITS)).encode())
-        attempt = only_attempt_of(request) if target.key else None
+        attempt = only_attempt_of(request)
+        made = target if target.key else replace(target, key=generated_key(self._api, attempt))
         found = await self._change(
             made, update, parameters, trace, attempt, returns=parameters.return_body
         )

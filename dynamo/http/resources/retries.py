@@ -1,15 +1,17 @@
 """Validates the headers of a retryable write."""
 
 import re
+from hashlib import blake2b
 from typing import Final
 
 from dynamo.api.api import Api
-from dynamo.core.ids import Bucket
+from dynamo.api.retries import supports_retries
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.limits import ATTEMPTS_MAX
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.errors import AttemptRejected, BadRequest
 from dynamo.http.paths import PathNames
+from dynamo.http.render import DRAWN_BITS, random_name
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.value_headers import ATTEMPT, IDEMPOTENCY_KEY, UUID_7_PATTERN
 
@@ -19,21 +21,32 @@ _NUMBERS: Final = {str(number): number for number in range(1, ATTEMPTS_MAX + 1)}
 
 def attempt_of(
     api: Api, request: HttpRequest, target: PathNames, *, is_touch: bool = False
-) -> Attempt | None:
-    """The attempt of a write that `has_attempt`. If it cannot be honoured, adds a warning.
+) -> Attempt:
+    """The attempt of a write that `has_attempt`. If it cannot be retried, adds a warning.
 
     Raises:
         BadRequest: a header is missing or malformed.
-        AttemptRejected: the request is a retry, and its idempotency key cannot be honoured.
-        NotReady: the cluster is switching to a feature level that supports retries.
+        AttemptRejected: the request is a retry of such a write.
     """
     attempt = parse_attempt(request)
-    if not (reason := _why_unsupported(api, target, is_touch=is_touch)):
+    properties = api.buckets.properties(target.bucket_type, target.bucket)
+    if not supports_retries(target.bucket_type, properties):
+        reason = "writes to data types and Redis databases cannot be retried"
+    elif is_touch and not properties.consistent:
+        reason = "a touch can be retried only in a consistent bucket"
+    else:
         return attempt
     if attempt.number > 1:
         raise AttemptRejected(reason)
     request.warnings += (f"{WarningCode.NOT_RETRYABLE}: {reason}",)
-    return None
+    return attempt
+
+
+def generated_key(api: Api, attempt: Attempt | None) -> bytes:
+    """The name of a new key, which is the same for all copies and attempts of a write."""
+    if attempt is None:
+        return random_name(api.random_bits(DRAWN_BITS)).encode()
+    return random_name(int.from_bytes(blake2b(attempt.key).digest())).encode()
 
 
 def only_attempt_of(request: HttpRequest) -> Attempt | None:
@@ -81,12 +94,3 @@ def _attempt_number(headers: Headers) -> int:
     if text not in _NUMBERS:
         raise BadRequest(f"{ATTEMPT} must be an integer from 1 to {ATTEMPTS_MAX}, got {text!a:.40}")
     return _NUMBERS[text]
-
-
-def _why_unsupported(api: Api, target: PathNames, *, is_touch: bool) -> str:
-    bucket = Bucket(target.bucket_type, target.bucket)
-    if not target.key:
-        return "a write with a generated key cannot be retried"
-    if is_touch and not api.buckets.properties(*bucket).consistent:
-        return "a touch can be retried only in a consistent bucket"
-    return api.retries.why_unsupported(bucket)

@@ -178,6 +178,8 @@ def test_flush_rejects_only_earlier_writes(key, fault):
             world.crash(third)
             await world.start_all()
         with pytest.raises(OutcomeUnknown if fault == "restart" else AttemptRejected):
+            await put(world, third, uuid, 2, key=key)
+        with pytest.raises((OutcomeUnknown, AttemptRejected)):
             await put(world, third, uuid, 1, key=key)
         assert bodies(await read(world, second, key)) == []
         await flush(world, first, key)

@@ -93,6 +93,11 @@ PROFILES = {
     "retries": retries.PROFILE,
     "updates": updates.PROFILE,
     "watches": watches.PROFILE,
+    "resends": Profile(
+        configurations=Choice(_named("mixed-n_val", "slow-links", "skewed-clocks"), (0, 0, 1)),
+        workloads=Choice(_named("resent-objects", "resent-increments"), (1, 2)),
+        faults=Choice(_named("kill", "power-off", "blackout", "slow-disk", "partition"), (1, 2)),
+    ),
     "serializable": Profile(
         configurations=Choice(_named("mixed-n_val", "slow-links", "skewed-clocks"), (0, 0, 1)),
         workloads=Choice(

@@ -13,10 +13,9 @@ from typing import Final, NamedTuple
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.encoding.session_tokens import SessionEntry
 from dynamo.core.versioning.siblings import Context, Siblings
-from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError
+from dynamo.errors import BallotTooLow, DeadlineExceeded
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
-from dynamo.node.extensions.updates.resent_writes import ResentWrites
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.rpc.messages.replicas import LastWinnerReply
 
@@ -34,10 +33,9 @@ class _Winner(NamedTuple):
 class LastConditionalWrites:
     """The last conditional write that this node has made, for recent keys of ordinary buckets."""
 
-    def __init__(self, ctx: NodeContext, search: SessionSearch, resent: ResentWrites) -> None:
+    def __init__(self, ctx: NodeContext, search: SessionSearch) -> None:
         self._clock_s = ctx.clock_s
         self._search = search
-        self._resent = resent
         self._by_key_hash: OrderedDict[int, _Winner] = OrderedDict()
 
     def last_winner_of(self, key: bytes) -> LastWinnerReply:
@@ -49,7 +47,6 @@ class LastConditionalWrites:
         """Note that a write's condition has held, and that `state` is about to be sent."""
         if (actor := request.attempt.minted_by) is None:
             return
-        self._resent.record(request)
         winners = self._by_key_hash
         name = hash(request.encoded)
         winners[name] = _Winner({actor: state.entries[actor][0]}, request.attempt)
@@ -65,8 +62,6 @@ class LastConditionalWrites:
         winner = self._by_key_hash.get(name := hash(request.encoded))
         if winner is not None and winner.running is request.attempt:
             self._by_key_hash[name] = _Winner(winner.dot, None)
-            if isinstance(request.error, DynamoError) and request.error.definite:
-                self._resent.forget(request)
 
     def require_last_write_seen(self, request: AnyUpdateRequest, state: Siblings) -> None:
         """Raise `BallotTooLow`, for a retry, if `state` lacks the key's last conditional write."""

@@ -9,10 +9,9 @@ A write that learns of a flush while it runs is rejected by `node/requests/flush
 """
 
 from dynamo.core.cluster.facts import GENERATION, Fact
-from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
+from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.retries.attempts import Attempt, RecordedAttempt
 from dynamo.core.retries.ledger import retry_window_ms
-from dynamo.core.retries.recent_attempts import RecentAttempts
 from dynamo.errors import AttemptRejected, OutcomeUnknown
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -29,7 +28,6 @@ class LateAttemptGuard:
         self._window_ms = retry_window_ms(ctx.cluster.stragglers_s_max)
         self._generations = view.generations
         self._started_s = ctx.stopwatch_s()
-        self._received = RecentAttempts()
         self._flushed_s: dict[bytes, float] = {}
         view.on_change.append(self._record_flush)
 
@@ -41,17 +39,6 @@ class LateAttemptGuard:
             self.check(Bucket(*request.key[:2]), attempt, has_ledger=has_ledger)
             request.fails_after_flush = True
 
-    def record_and_check_for_copy(self, key: Key, attempt: Attempt) -> bool:
-        """Record a write that this node may refuse by itself, without asking the key's coordinator.
-
-        Returns whether it may have received the same request before.
-        """
-        encoded = encode_key(key)
-        received = self._received
-        may_be_copy = received.contains(encoded, attempt) or received.may_have_forgotten(attempt)
-        received.add(encoded, attempt, self._cluster_ms())
-        return may_be_copy
-
     def needs_record(self, attempt: Attempt) -> bool:
         """Whether a retry is so late that it is safe only as a `RecordedAttempt`."""
         is_retry = attempt.number > 1 and type(attempt) is not RecordedAttempt
@@ -61,16 +48,20 @@ class LateAttemptGuard:
         """Raise `AttemptRejected` if the write may have taken effect and been forgotten.
 
         A ledger checks the retry window itself, because it may still have an older result.
+        """
+        if type(attempt) is not RecordedAttempt:
+            if not has_ledger:
+                attempt.require_within_window(self._cluster_ms(), self._window_ms)
+            self.check_flushes(bucket, attempt)
+
+    def check_flushes(self, bucket: Bucket, attempt: Attempt) -> None:
+        """Raise `AttemptRejected` if the bucket may have been flushed since the write began.
 
         Raises:
             OutcomeUnknown: the key predates this node's start, so another node must decide. After a
                 rejection, the client would repeat a write that may still be stored.
         """
-        if type(attempt) is RecordedAttempt:
-            return
         now_ms = self._cluster_ms()
-        if not has_ledger:
-            attempt.require_within_window(now_ms, self._window_ms)
         if (encoded := encode_bucket(bucket)) in self._generations.known:
             since_flush_s = self._stopwatch_s() - self._flushed_s.get(encoded, self._started_s)
             # Both times are rounded down, so their difference can be too large by a millisecond.

@@ -88,7 +88,6 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         has_waited: it has waited for the read of another update, and does not wait again.
         is_alone: the group that combined it with other updates was refused, so it runs by itself.
         has_missed_winner: its read has lacked the key's last conditional write (`last_winners.py`).
-        is_first_copy: this node has recorded its idempotency key (`resent_updates.py`).
         defers_until_s: until this time, it retries if a rival coordinator is active (`rivals.py`),
             or, for a plain SET, if the key is locked (`lock_guard.py`).
         results: the result of each operation.
@@ -104,7 +103,6 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     has_waited: bool = False
     is_alone: bool = False
     has_missed_winner: bool = False
-    is_first_copy: bool = False
     defers_until_s: float = math.inf
     attempt: UpdateAttempt = field(default_factory=UpdateAttempt)
     results: list[Result] = field(default_factory=list)

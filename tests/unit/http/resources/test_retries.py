@@ -177,6 +177,9 @@ async def test_old_delete_with_a_context_is_rejected(client, send, path):
 async def test_copy_never_fails_a_condition_that_the_write_met(client, send):
     await send("PUT", MANY, 1, b"", CREATE)
     await client.put(MANY, b"other")
+    assert (await send("PUT", MANY, 1, b"", CREATE)).status == 204
+    await client.ask("DELETE", MANY)
+    await client.put(MANY, b"other")
     assert outcome(await send("PUT", MANY, 1, b"", CREATE)) == (503, "false")
     await send("PUT", LATEST, 2, b"", CREATE)
     assert outcome(await send("PUT", LATEST, 1, b"", CREATE)) == (409, "false")
@@ -190,15 +193,26 @@ async def test_malformed_headers_return_400(client, send):
     assert (await client.put(ONE, X_Dynamo_Attempt="2")).status == 400
 
 
-async def test_unusable_key_warns_and_its_retry_is_rejected(client, send):
+async def test_reused_key_never_acknowledges_another_value(client, send):
+    await send("PUT", LATEST, 1, b"first")
+    assert outcome(await send("PUT", LATEST, 1, b"second")) == (503, "false")
+    assert (await client.get(LATEST)).body == b"first"
+
+
+async def test_touch_in_an_ordinary_bucket_warns_and_its_retry_is_rejected(client, send):
     await client.put(MANY)
-    warned = []
-    for path in ONE.removesuffix("/k"), f"{MANY}/touch?ttl_s=500":
-        warned.append(await send("POST", path, 1))
-        assert outcome(await send("POST", path, 2)) == (409, "false")
-    for response in warned:
-        assert response.status < 300
-        assert response.headers["x-dynamo-warning"].startswith("not-retryable")
+    responses = [await send("POST", f"{MANY}/touch?ttl_s=500", number) for number in (1, 1, 2)]
+    assert [*map(outcome, responses)] == [(204, None), (503, "false"), (409, "false")]
+    assert responses[0].headers["x-dynamo-warning"].startswith("not-retryable")
+
+
+@pytest.mark.parametrize("path", [ONE, MANY, LATEST])
+async def test_all_copies_and_attempts_of_a_post_create_one_object(client, send, path):
+    path = path.removesuffix("/k")
+    responses = [await send("POST", path, number, b"pen") for number in (1, 1, 2)]
+    [(status, location)] = {(one.status, one.headers["location"]) for one in responses}
+    assert (status, (await client.get(location)).body) == (201, b"pen")
+    assert (await send("POST", path, 1, b"pen", lane=2)).headers["location"] != location
 
 
 @pytest.mark.parametrize("path", [ONE, MANY, LATEST])
