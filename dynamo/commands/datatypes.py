@@ -1,5 +1,6 @@
 """`dynamo counter`, `set`, `hll` and `map`: read and update data types."""
 
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -233,10 +234,10 @@ map_ = _command_group(
 def update(
     target: KeyTarget, ttl_s: float | None, w: Quorum | None, **given: Sequence[Any]
 ) -> None:
-    """Update the fields of a map atomically.
+    r"""Update the fields of a map atomically.
 
     Each option can be repeated. Use a dotted name such as `address.city` for a field of a nested
-    map.
+    map, and `\.` for a dot within a name.
     """
     changes = _nest_changes(_map_changes(given))
     if not changes:
@@ -259,7 +260,7 @@ def _map_changes(given: dict[str, Sequence[Any]]) -> Iterator[tuple[str, object]
 def _nest_changes(changes: Iterator[tuple[str, object]]) -> dict[str, Any]:
     root: dict[str, Any] = {}
     for field, change in changes:
-        *outer, name = field.split(".")
+        *outer, name = (part.replace(r"\.", ".") for part in re.split(r"(?<!\\)\.", field))
         inside: object = root
         for step in outer:
             inside = inside.setdefault(step, {}) if isinstance(inside, dict) else None

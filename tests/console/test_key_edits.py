@@ -172,6 +172,13 @@ async def test_map_operations_and_delete_keep_unseen_updates(tab, client, is_slo
     await tab.confirm("Delete")
     assert (await (await page.request.get(url)).json())["value"] == {"late_flag": True}
 
+    await tab.shows("late_flag", "section:not(.newer) .value")
+    await page.get_by_label("Operation").select_option("Disable a flag")
+    await page.get_by_label("Name").fill("late_flag")
+    await tab.click("Disable a flag…")
+    await tab.confirm("Update")
+    assert (await (await page.request.get(url)).json())["value"] == {"late_flag": False}
+
 
 async def test_redis_string_keeps_line_ends_and_unseen_writes(tab):
     tab.excused = ["412", "409"]

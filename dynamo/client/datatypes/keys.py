@@ -137,7 +137,10 @@ class DataTypeKey(Generic[_V]):
         request = ClientRequest(
             method="POST",
             path=self._path,
-            options=[("returnvalue" if self._is_plain else "returnbody", returns or None)],
+            options=[
+                ("returnvalue" if self._is_plain else "returnbody", returns or None),
+                ("plain_names", "map" in self._kinds or None),
+            ],
             headers={"content-type": "application/json"},
             body=json.dumps(operation).encode(),
             is_idempotent=is_repeatable(operation),
@@ -343,8 +346,9 @@ class HllKey(DataTypeKey[int]):
 class MapKey(CollectionKey[dict[str, Any]]):
     """A map of named fields, returned by `BucketClient.map`.
 
-    A field is a register (a string), a flag, a counter, a set or a nested map. If fields of
-    different types have the same name, reads add a suffix, as in `name_counter` and `name_set`.
+    A field is a register (a string), a flag, a counter, a set or a nested map. An update with
+    another type replaces the field. If concurrent updates leave one name with several types, reads
+    add a suffix, as in `name_counter` and `name_set`, and `update` accepts those names.
 
     `get` is rejected for a map with more than 10,000 fields. Use `page` or `fields` to read a
     larger map.

@@ -87,15 +87,16 @@ def map_operation(changes: Changes, *, may_remove: bool = True) -> JsonObject:
             case Increment(by):
                 updated[f"{name}_counter"] = counter_operation(by)
             case Members():
-                updated[f"{name}_set"] = set_operation(change, may_remove=may_remove)
+                if (part := set_operation(change, may_remove=may_remove)) or not change.remove:
+                    updated[f"{name}_set"] = part
             case Mapping():
-                updated[f"{name}_map"] = map_operation(change, may_remove=may_remove)
+                if (part := map_operation(change, may_remove=may_remove)) or not change:
+                    updated[f"{name}_map"] = part
             case _:
                 raise BadRequest(
                     f"invalid change {change!r:.80} for field {name!r}: expected a str, True or"
                     " False, Increment(1), Members(add=[...]), a dict of changes, or None"
                 )
-    updated = {field: change for field, change in updated.items() if change != {}}
     both: JsonObject = {"update": updated, "remove": removed}
     return {name: part for name, part in both.items() if part}
 
@@ -165,7 +166,8 @@ def decode_count_value(value: Json) -> int:
 def decode_map_value(value: Json) -> dict[str, Any]:
     """Decode a map, and strip the type suffixes, such as `_counter`, from its field names.
 
-    A field keeps its suffix if its bare name would clash with another field.
+    A field keeps its suffix if its bare name would clash with the name shown for another field.
+    `http/map_names.py` applies the same rule to updates.
 
     Raises:
         TypeError: the JSON is not an object.
@@ -174,11 +176,14 @@ def decode_map_value(value: Json) -> dict[str, Any]:
         raise TypeError("map value is not an object")
     uses = Counter(field.rpartition("_")[0] for field in value)
     fields: dict[str, Any] = {}
+    suffixed = set[str]()
+    for field in sorted(value, key=len):
+        if uses[name := field.rpartition("_")[0]] > 1 or name in suffixed:
+            suffixed.add(field)
     for field, held in value.items():
         name, _, kind = field.rpartition("_")
         read = {"set": decode_set_value, "map": decode_map_value}.get(kind)
-        is_distinct = uses[name] == 1 and name not in value
-        fields[name if is_distinct else field] = held if read is None else read(held)
+        fields[field if field in suffixed else name] = held if read is None else read(held)
     return fields
 
 

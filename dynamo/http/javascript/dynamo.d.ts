@@ -427,7 +427,7 @@ export interface MapChanges {
   readonly [field: string]: string | boolean | Increment | Members | MapChanges | null | undefined;
 }
 
-/** Fields of different types that share a name keep their suffix, as in `name_counter`. */
+/** If one name has several types, each keeps its suffix, as in `name_counter`, also in `update`. */
 export type MapValue = Record<string, any>;
 
 export interface MapKey extends CollectionKey<MapValue> {

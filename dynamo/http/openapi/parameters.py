@@ -161,6 +161,12 @@ _QUERY: Final = (
         _TRUE_OR_FALSE,
     ),
     _query_parameter(
+        "plain_names",
+        "Whether a map update treats names as the clients do: a field replaces those of other types"
+        " with the same name.",
+        _TRUE_OR_FALSE,
+    ),
+    _query_parameter(
         "member", "Read only this set member or map field. The parameter can be repeated.", TEXT
     ),
     _query_parameter(

@@ -2,6 +2,7 @@
 
 from binascii import b2a_base64
 from collections.abc import Awaitable
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,14 +13,15 @@ from dynamo.api.objects import RequestScope, Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
 from dynamo.core.datatypes.as_objects import as_json_value, to_json
 from dynamo.core.datatypes.content import NUMBERS, Content, ContentNode, Kind, Shown
-from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
+from dynamo.core.datatypes.members.queries import EVERY_MEMBER, SELECTED_MAX, ByName, MemberQuery
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.support.error_codes import ErrorCode
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, QuorumError
 from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.map_names import PlainNames
 from dynamo.http.parameters import WHOLE_NUMBER, ObjectParameters, parse_query
 from dynamo.http.paths import PathNames
 from dynamo.http.render import (
@@ -112,6 +114,8 @@ class DatatypeHandlers:
             parameters = replace(parameters, waited_s=request.waited_s)
         precision = self._bucket_property(target, "hll_precision")
         update = parse_update(body, kind, precision if type(precision) is int else HLL_PRECISION)
+        if parameters.plain_names and kind is Kind.MAP and target.key:
+            update, parameters = await self._resolve_names(target, update, parameters)
         attempt = only_attempt_of(request)
         made = target if target.key else replace(target, key=generated_key(self._api, attempt))
         found = await self._change(
@@ -127,6 +131,25 @@ class DatatypeHandlers:
         if target.key:
             return reply
         return replace(reply, status=201, head=f"Location: {object_path(made)}\r\n{reply.head}")
+
+    async def _resolve_names(
+        self, target: PathNames, update: Update, parameters: ObjectParameters
+    ) -> tuple[Update, ObjectParameters]:
+        """Resolve `plain_names`. The returned parameters account for the time of any reads."""
+        names = PlainNames(update)
+        began_s = self._api.stopwatch_s() - parameters.waited_s
+        update = names.resolve()
+        with suppress(QuorumError):  # the update itself may need fewer replicas than a read
+            while names.unread:
+                wanted = tuple(sorted(names.unread)[:SELECTED_MAX])
+                parameters = replace(parameters, waited_s=self._api.stopwatch_s() - began_s)
+                found = await self._fetch(target, parameters, None, ByName(None, wanted))
+                fields = {} if found.content is None else found.content.root.children
+                names.fields |= {name: fields.get(name) for name in wanted}
+                names.unread.difference_update(wanted)
+                if not names.unread:
+                    update = names.resolve()
+        return update, replace(parameters, waited_s=self._api.stopwatch_s() - began_s)
 
     async def _read_counter(
         self,

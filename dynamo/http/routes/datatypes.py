@@ -95,7 +95,7 @@ def routes() -> Iterator[HttpRoute]:
         " idempotency key is counted twice. The update reads the key first. Unless `r` or `pr` is"
         " set, the read quorum is capped at the write quorum.",
         {**_UPDATED, "200": _VALUE, "204": _DONE, "409": response_ref("NotRetryable")},
-        (*_UPDATING, "returnbody", "include_context", *RETRYING),
+        (*_UPDATING, "returnbody", "include_context", "plain_names", *RETRYING),
         needs=(Permission.PUT,),
         tag=DATATYPES,
         body=_OPERATION,

@@ -110,6 +110,14 @@ class Store:
 
 
 @dataclass(frozen=True)
+class Post:
+    """Sends an operation on a data type without a client."""
+
+    key: str
+    operation: dict
+
+
+@dataclass(frozen=True)
 class Stored:
     """Checks these fields of a key's only entry without a client. `json` is its number texts."""
 

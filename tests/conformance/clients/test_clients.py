@@ -11,6 +11,7 @@ from chaos.testing.breakable import BreakableCluster
 from dynamo import Client, SyncClient
 from tests.conformance.clients.drivers import JavaScriptDriver, PythonDriver
 from tests.conformance.clients.endpoints import running_proxy, silent_port
+from tests.conformance.clients.map_scenarios import MAP_SCENARIOS
 from tests.conformance.clients.scenarios import BUCKET_TYPES, SCENARIOS
 from tests.conformance.clients.steps import (
     CONTEXT,
@@ -19,6 +20,7 @@ from tests.conformance.clients.steps import (
     Call,
     Having,
     LoseNextResponse,
+    Post,
     Store,
     Stored,
 )
@@ -72,6 +74,12 @@ class Run:
                 self._call(step)
             case Store(key, entry):
                 self._ask(f"{key}/versions?w=all", entry)
+            case Post(key, operation):
+                bucket = f"/types/{self._scenario.bucket_type}/buckets/{self._bucket}"
+                url = f"{self._site.urls['n1']}{bucket}/datatypes/{key}?w=all"
+                body = json.dumps(operation).encode()
+                request = Request(url, body, {"Content-Type": "application/json"})
+                urlopen(request, timeout=30).close()
             case Stored(key, fields):
                 [entry] = self._ask(f"{key}/versions?r=all")["values"]
                 entry.get("indexes", []).sort()
@@ -141,7 +149,8 @@ def site():
 
 def cases():
     """Each scenario with each client or pair. Those in a partition come last, and share it."""
-    for name, scenario in sorted(SCENARIOS.items(), key=lambda item: item[1].is_partitioned):
+    scenarios = SCENARIOS | MAP_SCENARIOS
+    for name, scenario in sorted(scenarios.items(), key=lambda item: item[1].is_partitioned):
         for clients in itertools.permutations(CLIENTS, 2 if scenario.has_two_clients else 1):
             yield pytest.param(scenario, clients, id=f"{name}-{'-'.join(clients)}")
 

@@ -50,6 +50,13 @@ async def test_map_update_sends_all_changes_in_one_request(node):
     }
 
 
+async def test_map_update_accepts_an_escaped_dot_in_a_name(node):
+    node.says(f"POST {PATH}", status=204)
+    assert (await run(node, "map", "update", *KEY, "--enable", r"hosts.a\.org")).exit_code == 0
+    hosts = {"update": {"a.org_flag": "enable"}}
+    assert json.loads(node.asked[-1][3]) == {"update": {"hosts_map": hosts}}
+
+
 @pytest.mark.parametrize("changes", ["", "--enable a --delete a", "--assign a x --enable a.b.c"])
 async def test_map_update_rejects_changes_that_would_be_dropped(node, changes):
     assert (await run(node, "map", "update", *KEY, *changes.split())).exit_code == 2

@@ -11,8 +11,10 @@ import { isAlive, opened, withLineEnds } from "./values.js";
 
 const text = JSON.stringify;
 const named = (name, json) => `{${text(name)}:${json}}`;
+// The page shows a map's fields with their type suffixes, so a name may already have one.
+const suffixed = (name, suffix) => (name.endsWith(suffix) ? name : name + suffix);
 const inMap = (kind, json) => (name, value) =>
-  named("update", named(`${name}_${kind}`, json(value)));
+  named("update", named(suffixed(name, `_${kind}`), json(value)));
 const integer = (digits) => String(BigInt(digits)); // a number would be rounded
 
 const ADD = { "Add a member": [["Member"], (member) => text({ add: member })] };
@@ -76,10 +78,10 @@ async function planOperation(target, kind, [, bodyOf, suffix], given) {
   const values = now.siblings.filter(isAlive);
   if (!values.length && shown.siblings.some(isAlive))
     return { refusal: `${now.absence} Close this dialog, and click Refresh.` };
-  const entry = suffix == null ? null : entryOf(now.key, given[0] + suffix);
+  const entry = suffix == null ? null : entryOf(now.key, suffixed(given[0], suffix));
   const isOverwrite = kind === "string" || suffix != null;
   const isKnown =
-    entry !== undefined && suffix != null && entry === entryOf(shown, given[0] + suffix);
+    entry !== undefined && suffix != null && entry === entryOf(shown, suffixed(given[0], suffix));
   if (isOverwrite && now.unseen.length > 0 && !isKnown) return { refusal: CHANGED };
 
   const isRedis = name.bucket_type === "redis";

@@ -125,7 +125,8 @@ class DatatypeKey {
   async apply(operation, options, context) {
     if (!operation) return;
     const isIdempotent = Boolean(context) && !operation.add_all && !operation.update;
-    await this.send({ ...operation, context }, options, { isIdempotent });
+    const query = this.kind === "map" ? { plain_names: true } : {};
+    await this.send({ ...operation, context }, options, { isIdempotent, query });
   }
 }
 

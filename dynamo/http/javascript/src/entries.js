@@ -24,11 +24,12 @@ export function decodeMap(fields) {
   const nameOf = (field) => field.slice(0, field.lastIndexOf("_"));
   const uses = new Map();
   for (const name of Object.keys(fields).map(nameOf)) uses.set(name, (uses.get(name) ?? 0) + 1);
-  const decoded = Object.entries(fields).map(([field, value]) => {
-    const name = nameOf(field);
-    const isDistinct = uses.get(name) === 1 && !Object.hasOwn(fields, name);
-    return [isDistinct ? name : field, field.endsWith("_map") ? decodeMap(value) : value];
-  });
+  const keepsSuffix = (field) =>
+    Object.hasOwn(fields, field) && (uses.get(nameOf(field)) > 1 || keepsSuffix(nameOf(field)));
+  const decoded = Object.entries(fields).map(([field, value]) => [
+    keepsSuffix(field) ? field : nameOf(field),
+    field.endsWith("_map") ? decodeMap(value) : value,
+  ]);
   return Object.fromEntries(decoded);
 }
 

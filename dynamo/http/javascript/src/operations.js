@@ -64,14 +64,16 @@ export function mapOperation(changes, mayRemove, depth = 0) {
     } else if (change instanceof Increment) {
       update[`${name}_counter`] = change.by;
     } else if (change instanceof Members) {
-      update[`${name}_set`] = setOperation(change.add, mayRemove ? change.remove : []);
+      const part = setOperation(change.add, mayRemove ? change.remove : []);
+      update[`${name}_set`] = part ?? (change.remove.length ? undefined : {});
     } else {
       check(
         isPlainObject(change),
         `invalid change of the field ${name}: expected a string, a boolean, new Increment(1),` +
           ` new Members({ add }), an object of changes or null, got ${tagOf(change)}`,
       );
-      update[`${name}_map`] = mapOperation(change, mayRemove, depth + 1);
+      const part = mapOperation(change, mayRemove, depth + 1);
+      update[`${name}_map`] = part ?? (hasRemovals(change) ? undefined : {});
     }
   }
   return nonEmpty({ update: nonEmpty(update), remove: nonEmpty(remove) });

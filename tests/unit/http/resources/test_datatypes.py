@@ -263,3 +263,31 @@ async def test_put_keeps_the_tombstone_of_an_untyped_counter():
         await client.ask("DELETE", path, {"X-Riak-Vclock": context})
         await client.put(path)
         assert b"X-Riak-Deleted" in (await client.get(path, Accept="multipart/mixed")).body
+
+
+async def test_field_replaces_other_types_only_with_plain_names():
+    async with typed() as keys:
+        await keys.post("map", {"update": {"a_counter": 1}}, "ttl_s=60")
+        await keys.post("map", {"update": {"a_flag": "enable"}})
+        assert (await keys.read("map"))["value"] == {"a_counter": 1, "a_flag": True}
+        both = {"a_register": "x", "a_set": {}}
+        response = await keys.post("map", {"update": both}, "plain_names=true")
+        assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
+        assert (await keys.read("map"))["value"] == {"a_register": "x", "a_set": []}
+        assert (await keys.get("map")).headers["x-dynamo-ttl"]
+
+
+async def test_plain_names_do_not_lower_the_number_of_fields_in_an_update():
+    async with typed() as keys:
+        strict = b'{"props": {"sloppy_quorum": false}}'  # allows more than 10,000 fields
+        assert (
+            await keys.client.ask("PUT", "/types/map/buckets/b/props", JSON, strict)
+        ).status == 204
+        for fields, count in (
+            ({f"{number}_counter": 1 for number in range(9_000)}, 9_000),
+            ({f"{number}_counter": 1 for number in range(9_000, 11_000)}, 11_000),
+            ({f"{number}_register": "x" for number in range(10_990, 19_000)}, 19_000),
+        ):
+            response = await keys.post("map", {"update": fields}, "plain_names=true&timeout=60000")
+            assert response.status == 204, response.text
+            assert json.loads((await keys.get("map", "max_results=1")).body)["count"] == count
