@@ -114,7 +114,7 @@ const scenarios = {
     await raw("k", { ...entry, ttl_s: 60, meta: { b: "2" }, indexes: [["y_int", "2"]] });
     const bucket = new Client(urls).bucket("b", { merge: union });
     await bucket.update("k", (list) => [...list, 2], { indexes: { y_int: 3 } });
-    const [{ ttl_s, modified_at_ms, ...stored }] = (await raw("k")).values;
+    const [{ ttl_s, ttl_tag, modified_at_ms, ...stored }] = (await raw("k")).values;
     assert.ok(ttl_s > 800 && ttl_s < 900, ttl_s);
     stored.indexes.sort();
     assert.deepEqual(stored, {
