@@ -7,6 +7,7 @@ PORT is that of a `redis-server` on this machine whose data may be lost.
 
 import argparse
 import json
+import re
 import sys
 from random import Random
 
@@ -32,7 +33,9 @@ COMPARE = {
 }
 AT_RANDOM = "spop", "srandmember", "hrandfield", "zrandmember"
 BLOCKING = "blpop", "brpop", "blmpop", "blmove", "brpoplpush", "bzpopmin", "bzpopmax", "bzmpop"
-WITH_A_SECOND_KEY = "msetnx", "lmove", "rpoplpush", "sunion", "sinter", "sdiff"
+WITH_A_SECOND_KEY = re.compile("msetnx|renamenx|copy|.move|rpoplpush|.(union|inter|diff).*")
+"""`test_redis_random.py` draws these commands, with keys as their arguments."""
+
 WITH_KEYS = [
     command
     for command in COMMANDS
@@ -40,7 +43,8 @@ WITH_KEYS = [
     and Permission.SCRIPT not in command.needs
     and (command.plan or command.name == "rename")
     and "|" not in command.name
-    and command.name not in (*AT_RANDOM, *BLOCKING, *WITH_A_SECOND_KEY)
+    and command.name not in (*AT_RANDOM, *BLOCKING)
+    and not WITH_A_SECOND_KEY.fullmatch(command.name)
 ]
 
 
