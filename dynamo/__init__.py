@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     )
     from dynamo.client.paths import Name, Quorum
     from dynamo.client.regions import RegionAdmin
+    from dynamo.client.revisions import DELETE, Write
     from dynamo.client.sessions import Session
     from dynamo.client.sync_client import (
         SyncBucketClient,
@@ -63,7 +64,6 @@ if TYPE_CHECKING:
         SyncSetKey,
         SyncUsers,
     )
-    from dynamo.client.transactions.entries import DELETE, Write
     from dynamo.client.usage_warnings import PartialResultWarning, StandInWarning, UsageWarning
     from dynamo.client.users import Users
     from dynamo.client.values import Context, Found, Resolver
@@ -230,7 +230,7 @@ _EXPORTS = {
         "SyncSetKey",
         "SyncUsers",
     ),
-    "dynamo.client.transactions.entries": ("DELETE", "Write"),
+    "dynamo.client.revisions": ("DELETE", "Write"),
     "dynamo.client.usage_warnings": ("PartialResultWarning", "StandInWarning", "UsageWarning"),
     "dynamo.client.users": ("Users",),
     "dynamo.client.values": ("Context", "Found", "Resolver"),

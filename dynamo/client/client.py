@@ -211,7 +211,9 @@ class Client:
         The writes take effect only if none of the keys has changed since it was read. Otherwise,
         the update starts over, so `change` may be called several times and should have no side
         effects. Its result or exception counts only if its arguments were a single state of the
-        keys. Values keep their attributes and expiry times, as in `BucketClient.update`.
+        keys. Values keep their attributes and expiry times, as in `BucketClient.update`, and take
+        them along if they move to another key. If an expiry time that a write would keep passes
+        during the update, nothing is written.
 
         Args:
             keys: Up to 100 pairs of a bucket and a key, such as `(accounts, "ann")`.
@@ -225,7 +227,8 @@ class Client:
             timeout_s: The time limit for each read and each commit. Defaults to the client's.
 
         Returns:
-            The value of each key after the transaction, or None if `change` returned None.
+            The value of each key after the transaction, or None if `change` returned None or a key
+            expired.
 
         Raises:
             ConditionFailed: Other writes kept winning for `retry_s`. Nothing was written.

@@ -28,7 +28,7 @@ else:
 
     T = TypeVar("T")
 
-_UTF8_TEXT = "text/plain; charset=utf-8"
+UTF8_TEXT = "text/plain; charset=utf-8"
 _DECODE_ERRORS = (ValueError, LookupError, RecursionError, TypeError, AttributeError)
 
 _encode_json = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
@@ -70,7 +70,7 @@ class ModelCodec(Codec[T]):
     format: ModelFormat
 
 
-class TransactionInstruction:
+class UpdateInstruction:
     """The base of `Write` and `DELETE`, which a codec such as pickle would store as values."""
 
     __slots__ = ()
@@ -103,14 +103,14 @@ def encode_with(
     """
     if isinstance(given, Value):
         return checked_value(replace(given, content_type=content_type) if content_type else given)
-    if isinstance(given, TransactionInstruction):
+    if isinstance(given, UpdateInstruction):
         raise BadRequest(
-            "Write and DELETE can be returned only by the function of client.update([(bucket, key),"
-            " ...], function); otherwise, pass ttl_s or indexes as arguments, or call delete"
+            "Write and DELETE can be returned only by the function of an update; otherwise, pass"
+            " ttl_s or indexes as arguments, or call delete"
         )
     try:
         value = _as_value(codec.encode(cast("T", given)), codec)
-        if content_type and value.content_type == _UTF8_TEXT:
+        if content_type and value.content_type == UTF8_TEXT:
             _require_same_text(value, content_type)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise BadRequest(f"the value cannot be stored: {error}") from error
@@ -165,6 +165,23 @@ def is_built_in(codec: Codec[T]) -> bool:
     return codec is NO_CODEC or codec is JSON or codec is TEXT or isinstance(codec, ModelCodec)
 
 
+def are_same_codec(first: Codec[Any], second: Codec[Any]) -> bool:
+    """Whether two codecs are equal, even if each bucket has made its own from one class."""
+    if isinstance(first, ModelCodec) and isinstance(second, ModelCodec):
+        return first.format == second.format
+    return first == second
+
+
+def as_utf8(content_type: str) -> str:
+    """Replace the charset of a content type, if it names one other than UTF-8."""
+    header = Message()
+    header["content-type"] = content_type
+    if header.get_content_charset("utf-8") == "utf-8":
+        return content_type
+    header.set_param("charset", "utf-8", requote=False)
+    return str(header["content-type"])
+
+
 def _forms_of(value: Value) -> Iterator[Value | str | bytes]:
     yield value
     is_text = value.content_type.startswith("text/")
@@ -192,7 +209,7 @@ def _as_stored(value: Value) -> Value:
 def _from_text(text: object) -> Value:
     if not isinstance(text, str):
         raise TypeError(f"the bucket's codec expects str, got {type(text).__name__}")
-    return Value(body=text.encode(), content_type=_UTF8_TEXT)
+    return Value(body=text.encode(), content_type=UTF8_TEXT)
 
 
 def _to_text(value: Value) -> str:
@@ -275,6 +292,6 @@ TEXT: Codec[str] = Codec(_from_text, _to_text)
 JSON: Codec[Any] = Codec(_from_json, _to_json)
 """The codec for dicts, lists, strings, numbers, booleans and None.
 
-A tuple is stored as a list. NaN, and a dict key that is not a string, are rejected. In an
-update, a number that the function does not change keeps its stored digits.
+A tuple is stored as a list. NaN, and a dict key that is not a string, are rejected. If a value
+is updated or written back, the numbers that have not changed keep their stored digits.
 """

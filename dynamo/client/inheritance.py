@@ -7,14 +7,14 @@ The node keeps the metadata, index entries and links (`revisions.py`). The predi
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from email.message import Message
+from functools import reduce
 from typing import Any, Generic
 
 from dynamo.client.codecs import (
-    JSON,
     NO_CODEC,
     ModelCodec,
     T,
+    as_utf8,
     decode_with,
     encode_with,
     is_built_in,
@@ -23,9 +23,8 @@ from dynamo.client.errors import Undecodable
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.models.parts import assign_defaults
 from dynamo.client.models.round_trips import differences, overridden
-from dynamo.client.models.updates import UnknownFields
+from dynamo.client.origins import Origin, decode_siblings
 from dynamo.client.revisions import Revision, attributes_of, index_name, revise
-from dynamo.client.stored_numbers import StoredNumbers
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.client.values import Found
 from dynamo.core.values import Value
@@ -54,20 +53,17 @@ class Inheritance(Generic[T]):
     ) -> None:
         codec = found.codec
         self._is_custom = not is_built_in(codec)
-        self._unknown: UnknownFields[T] | None = None
-        self._numbers = StoredNumbers()
-        if isinstance(codec, ModelCodec) and not rewrite:
-            self._unknown = UnknownFields(codec, drop_undeclared=drop_undeclared)
-            current = self._unknown.read(found)
-            codec = replace(codec, encode=self._unknown.encode)
-        else:
-            if drop_undeclared and not isinstance(codec, ModelCodec):
-                warn_at_caller("drop_undeclared has no effect unless the codec is a model class")
-            if codec is JSON and not rewrite:
-                codec = replace(codec, encode=self._numbers.encode, decode=self._numbers.decode)
-            current = replace(found, codec=codec).value
+        if drop_undeclared and not isinstance(codec, ModelCodec):
+            warn_at_caller("drop_undeclared has no effect unless the codec is a model class")
+        origin = Origin(codec, drop_undeclared=drop_undeclared)
+        self._unknown = origin.unknown
+        self._numbers = origin.numbers
+        if not rewrite:
+            codec = origin.codec
+        live = [sibling for sibling in found.siblings if not sibling.deleted]
+        decoded = decode_siblings(live, codec, found.key, found.resolve, origin.unknown)
+        current = next(iter(decoded), None)
         self.current = current
-        live = (sibling for sibling in found.siblings if not sibling.deleted)
         self._siblings = sorted(live, key=lambda sibling: sibling.modified_at_ms)
         self._codec = codec
         # Without a codec, `current` is a sibling or the resolver's result.
@@ -84,11 +80,11 @@ class Inheritance(Generic[T]):
         """
         return self._with_inherited(self._encode_alone(changed), changed)
 
-    def revise(self, changed: T | Value | bytes, indexes: Indexes | None = None) -> Revision:
-        """Like `encode`, but also apply `indexes`, and report which attributes have changed."""
+    def revise(self, changed: T | Value | bytes, *indexes: Indexes | None) -> Revision:
+        """Like `encode`, but apply `indexes` in order, and report which attributes have changed."""
         encoded = self._encode_alone(changed)
-        value = with_index_entries(self._with_inherited(encoded, changed), indexes)
-        explicit = [index_name(field) for field in indexes or ()]
+        value = reduce(with_index_entries, indexes, self._with_inherited(encoded, changed))
+        explicit = [index_name(field) for fields in indexes for field in fields or ()]
         if self._siblings and not isinstance(changed, Value) and (own := attributes_of([encoded])):
             # A codec sets what it derives from the body. It only passes on any other attribute.
             bare = replace(self._siblings[-1], meta=(), indexes=(), links=())
@@ -166,10 +162,10 @@ class Inheritance(Generic[T]):
         links = [link for source in sources for link in source.links if link not in owned_links]
         return replace(
             self._with_format_of(sources[-1], value, derived[-1]),
-            meta=_merge(
+            meta=merge_entries(
                 value.meta, tuple(meta.items()), sum((metadata.meta for metadata in derived), ())
             ),
-            indexes=_merge(
+            indexes=merge_entries(
                 value.indexes, indexes, sum((metadata.indexes for metadata in derived), ())
             ),
             links=tuple(dict.fromkeys([*value.links, *links])),
@@ -218,17 +214,7 @@ def _without_stale_labels(
     return value
 
 
-def _merge(written: _Entries, stored: _Entries, derived: _Entries) -> _Entries:
+def merge_entries(written: _Entries, stored: _Entries, derived: _Entries = ()) -> _Entries:
     """Return the written entries, and the stored ones whose names the codec does not set."""
     owned = {name.lower() for name, _ in (*written, *derived)}
     return tuple(dict.fromkeys([*written, *(entry for entry in stored if entry[0] not in owned)]))
-
-
-def as_utf8(content_type: str) -> str:
-    """Replace the charset of a content type, if it names one other than UTF-8."""
-    header = Message()
-    header["content-type"] = content_type
-    if header.get_content_charset("utf-8") == "utf-8":
-        return content_type
-    header.set_param("charset", "utf-8", requote=False)
-    return str(header["content-type"])

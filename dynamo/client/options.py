@@ -114,9 +114,12 @@ class PutOptions(StoreOptions, ConditionOptions, total=False):
             `"ttl"`, `"indexes"`, `"metadata"` and `"links"`. Items such as `"-indexes.user_bin"`
             exclude an index field or a metadata name. With the TTL, `ttl_s` applies only to a new
             key.
+        rewrite: Whether to encode a value that was read as if it were new, without its stored
+            digits, undeclared fields and content type.
     """
 
     keep: str | Sequence[str] | None
+    rewrite: bool | None
 
 
 class UpdateOptions(ReadOptions, StoreOptions, total=False):
@@ -129,7 +132,7 @@ class LoadOptions(UpdateOptions, ConditionOptions, total=False):
 
 _O = TypeVar("_O", bound=KeyOptions)
 
-_NO_PARAMETERS = frozenset({"timeout_s", "session", "request_id", "allow_partial"})
+_NO_PARAMETERS = frozenset({"timeout_s", "session", "request_id", "allow_partial", "rewrite"})
 
 
 def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:

@@ -17,7 +17,7 @@ from dynamo.client.answers import (
 )
 from dynamo.client.bucket_admin import CHECK_S, BucketAdmin
 from dynamo.client.bucket_requests import BucketRequestSender
-from dynamo.client.codecs import Codec, T, encode_with
+from dynamo.client.codecs import Codec, T
 from dynamo.client.conditions import Expected, can_be_condition, condition_headers
 from dynamo.client.headers import VCLOCK, headers_for_put, parse_context
 from dynamo.client.indexes import Indexes, with_index_entries
@@ -28,6 +28,7 @@ from dynamo.client.options import (
     PutOptions,
     UpdateOptions,
 )
+from dynamo.client.origins import encode_for_put
 from dynamo.client.paths import Name, key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import UNDELETED, UNREPLACED, warn_of_stand_ins, why_no_siblings
@@ -92,6 +93,10 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
     ) -> None:
         """Store a value.
 
+        A value that was read keeps its content type, its undeclared fields and the digits of its
+        unchanged numbers, as in `update`. So does a copy that is written with the read's context.
+        To keep its expiry, index entries, metadata and links as well, pass `keep="all"`.
+
         Of several racing conditional writes, at most one succeeds. Such a write needs a majority
         of the key's primaries, unless it has `sloppy_condition`.
 
@@ -117,7 +122,9 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             QuorumError: Too few replicas responded. Also raised for `if_none_match` if only
                 stand-ins report the key as missing, unless the bucket has `allow_mult`.
         """
-        written = with_index_entries(encode_with(value, self._codec, content_type), indexes)
+        context = context or getattr(if_match, "context", None)
+        encoded = encode_for_put(value, self._codec, context, options, content_type)
+        written = with_index_entries(encoded, indexes)
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
         expect_stored(await self._write(key, written, conditions, options))
 
@@ -134,7 +141,9 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         **options: Unpack[PutOptions],
     ) -> Found[T]:
         """Like `put`, but return the key's new state, including the context for the next write."""
-        written = with_index_entries(encode_with(value, self._codec, content_type), indexes)
+        context = context or getattr(if_match, "context", None)
+        encoded = encode_for_put(value, self._codec, context, options, content_type)
+        written = with_index_entries(encoded, indexes)
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
         answer = await self._write(key, written, conditions, options, returns=True)
         return parse_get_result(
@@ -164,17 +173,8 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
                 responded: always with the default conflict policy, and with `allow_mult` if the
                 stand-ins have no value.
         """
-        full_key = self._requests.key(key)
         headers = condition_headers(context, if_match)
-        request = ClientRequest(
-            method="POST",
-            path=f"{key_path(full_key)}/delete",
-            headers=headers,
-            retry_bucket=self._requests.bucket,
-        )
-        shared = self._client_parts
-        await shared.loads.invalidate(full_key, options.get("timeout_s") or shared.timeout_s)
-        answer = await self._requests.send_request(full_key, request, options, DeleteOptions)
+        answer = await self._delete(key, headers, options)
         was_there = did_key_exist(answer)
         if not has_reached_primary(answer):
             warn_of_stand_ins(UNDELETED)
@@ -202,6 +202,20 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         )
         answer = await self._requests.send_request(full_key, request, options, UpdateOptions)
         return did_key_exist(answer)
+
+    async def _delete(
+        self, key: Name, conditions: dict[str, str], options: DeleteOptions
+    ) -> HttpAnswer:
+        full_key = self._requests.key(key)
+        request = ClientRequest(
+            method="POST",
+            path=f"{key_path(full_key)}/delete",
+            headers=conditions,
+            retry_bucket=self._requests.bucket,
+        )
+        shared = self._client_parts
+        await shared.loads.invalidate(full_key, options.get("timeout_s") or shared.timeout_s)
+        return await self._requests.send_request(full_key, request, options, DeleteOptions)
 
     async def _write(
         self,

@@ -1,4 +1,4 @@
-"""Keeps the stored text of the numbers that an update with the `JSON` codec does not change. Pure.
+"""Keeps the stored text of the numbers that an application with the `JSON` codec leaves. Pure.
 
 A float cannot hold `12345678901234567.89`, and forgets the last zero of `1.10`. The application
 still receives ordinary floats, because many libraries reject subclasses. Each one is a distinct
@@ -7,15 +7,33 @@ has copied the document, for example through JSON, an equal number in the same p
 """
 
 import json
+import re
 from collections.abc import Iterator
 
 from dynamo.client.codecs import JSON
 from dynamo.client.models.documents import NEGATIVE_ZERO, STRING_OR_NUMBER, Json, JsonPath
 from dynamo.core.values import Value
 
+_UNUSUAL_DIGITS = re.compile(rb"\.(?:\d+0(?!\d)|0000|\d{8}|(?<=\d{9}\.))")
+"""A trailing zero, a number below 0.0001, or possibly more than 15 digits."""
+
+_SHAPES = bytes.maketrans(b"123456789+-E]} \t\r\n", b"00000000000e,,,,,,")
+_EXPONENT_SHAPE = re.compile(rb"0e0+(?![^,])")
+"""Finds an exponent after `_SHAPES`. A pattern with a literal prefix is several times faster."""
+
+
+def has_unusual_number(body: bytes) -> bool:
+    """False if encoding would reproduce the text of each number. It may be True needlessly."""
+    shape = body.translate(_SHAPES)
+    return bool(
+        (b"." in body and _UNUSUAL_DIGITS.search(body))
+        or (b"-0" in body and NEGATIVE_ZERO.search(body))
+        or (b"0e0" in shape and _EXPONENT_SHAPE.search(shape))
+    )
+
 
 class StoredNumbers:
-    """The functions of the `JSON` codec for one attempt of an update."""
+    """The functions of the `JSON` codec for one read."""
 
     def __init__(self) -> None:
         self._texts: dict[int, str] = {}

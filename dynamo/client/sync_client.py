@@ -26,7 +26,7 @@ from dynamo.client.bucket_requests import LISTING_S, OnReceipt
 from dynamo.client.buckets import BucketClient, KeyName
 from dynamo.client.bulk.writes import Put
 from dynamo.client.client import Client
-from dynamo.client.codecs import DEFAULT_CODEC, Codec, T
+from dynamo.client.codecs import DEFAULT_CODEC, Codec, T, UpdateInstruction
 from dynamo.client.conditions import Expected
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.indexes import Indexes
@@ -203,6 +203,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         prefix: Name | None = None,
         start: Name | int | None = None,
         end: Name | int | None = None,
+        group: Name | None = None,
         index: str | None = None,
         reverse: bool = False,
         limit: int | None = None,
@@ -213,6 +214,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
             prefix=prefix,
             start=start,
             end=end,
+            group=group,
             index=index,
             reverse=reverse,
             limit=limit,
@@ -278,7 +280,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     def update(
         self,
         key: Name,
-        change: Callable[[T | None], T | Value | bytes | None],
+        change: Callable[[T | None], T | Value | bytes | UpdateInstruction | None],
         *,
         conditional: bool = False,
         keep_ttl: bool | None = None,

@@ -11,8 +11,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, cast
 
-from dynamo.client.codecs import NO_CODEC, Codec, T, decode_with
+from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import Conflict
+from dynamo.client.origins import CarriesOrigin, decode_for_read
 from dynamo.client.paths import Name
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
@@ -35,7 +36,7 @@ class UnknownETag(str):
 
 
 @dataclass(frozen=True, slots=True)
-class Context:
+class Context(CarriesOrigin):
     """The versions that a read has seen. Pass it to a write to replace those versions.
 
     Attributes:
@@ -68,7 +69,7 @@ class Found(Generic[T]):
     """The result of a read. It is truthy if the key exists, regardless of its value.
 
     `value` and `values` are decoded on first use, and then return the same objects. You can modify
-    `value` in place, and write it back.
+    `value`, and write it back with `put`.
 
     Attributes:
         siblings: The stored siblings, including tombstones. There is normally one, and none if the
@@ -128,10 +129,7 @@ class Found(Generic[T]):
             return next(iter(self.values), None)
         if "merged" not in self._decoded:
             # The resolver gets its own objects, since it may merge the others into one of them.
-            resolved = self.resolve(self._decode_siblings())
-            if self.codec is NO_CODEC and not isinstance(resolved, Value):
-                kind = type(resolved).__name__
-                raise BadRequest(f"a resolver must return a Value, got {kind}")
+            [resolved] = self._decode_siblings(self.resolve)
             self._decoded.setdefault("merged", resolved)  # another thread may have been faster
         return cast("T", self._decoded["merged"])
 
@@ -139,14 +137,14 @@ class Found(Generic[T]):
     def values(self) -> tuple[T, ...]:
         """The decoded siblings, excluding tombstones."""
         if "siblings" not in self._decoded:
-            self._decoded.setdefault("siblings", self._decode_siblings())
+            self._decoded.setdefault("siblings", self._decode_siblings(None))
         return cast("tuple[T, ...]", self._decoded["siblings"])
 
     def _live_siblings(self) -> list[Value]:
         return [sibling for sibling in self.siblings if not sibling.deleted]
 
-    def _decode_siblings(self) -> tuple[T, ...]:
-        return tuple(decode_with(value, self.codec, self.key) for value in self._live_siblings())
+    def _decode_siblings(self, resolve: Resolver[T] | None) -> tuple[T, ...]:
+        return decode_for_read(self._live_siblings(), self.codec, self.key, resolve, self.context)
 
     @property
     def ttl_s(self) -> float | None:

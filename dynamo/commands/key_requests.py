@@ -19,9 +19,10 @@ import click
 from dynamo.client.answers import Json, JsonObject
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
+from dynamo.client.codecs import as_utf8
 from dynamo.client.errors import ConditionFailed, unconfirmed_absence
 from dynamo.client.indexes import Indexes
-from dynamo.client.inheritance import Inheritance, as_utf8
+from dynamo.client.inheritance import Inheritance
 from dynamo.client.options import PutOptions, StoreOptions
 from dynamo.client.paths import Quorum
 from dynamo.client.values import Context, Found

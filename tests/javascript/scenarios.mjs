@@ -521,10 +521,9 @@ const scenarios = {
     ]) {
       await assert.rejects(client.update(wrongKeys, change), refusal);
     }
-    await assert.rejects(
-      bucket.update("kept", () => new Write(1)),
-      refusal,
-    );
+    for (const instruction of [new Write(1), DELETE]) {
+      await assert.rejects(bucket.put("kept", instruction), /only the function of an update/);
+    }
     assert.deepEqual((await bucket.get("kept")).value, { n: 2 });
   },
 

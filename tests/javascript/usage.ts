@@ -48,6 +48,8 @@ const keys = [
 // @ts-expect-error: each key needs a result of its own type
 await client.update(keys, (left) => [left, left]);
 
+await stock.update("tea", (left = 0) => (left > 1 ? new Write(left - 1, { ttlS: 60 }) : DELETE));
+
 const typed = client.bucket("things", { type: "any" });
 (await typed.counter("k").increment()) + 1;
 (await typed.set("k").get()).value.join();

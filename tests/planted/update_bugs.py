@@ -43,7 +43,7 @@ def merging_update_needs_majority():
     def wrong(right):
         return lambda *others, **options: right(*others, **options | {"needs_condition": True})
 
-    return replaced(BucketClient, "_write_update", wrong)
+    return replaced(BucketClient, "_conditions_for_update", wrong)
 
 
 # -- conditional writes among others (`dynamo/core/objects/overwrites.py`) -------------------------

@@ -6,10 +6,11 @@ from typing import Any, NamedTuple
 from dynamo.client.answers import reports_no_value
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
-from dynamo.client.codecs import Codec, encode_with
+from dynamo.client.codecs import Codec
 from dynamo.client.errors import unconfirmed_absence
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.options import DeleteOptions, PutOptions
+from dynamo.client.origins import encode_for_put
 from dynamo.client.paths import Name
 from dynamo.client.usage_warnings import UNDELETED, UNREPLACED, warn_of_stand_ins
 from dynamo.client.values import Context
@@ -71,7 +72,8 @@ async def put_many(
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
         name = key_bytes(key)
         text, binary = encode_text_or_binary(name)
-        encoded = with_index_entries(encode_with(value, codec), indexes)
+        encoded = encode_for_put(value, codec, context, options)
+        encoded = with_index_entries(encoded, indexes)
         item = PutItem(text, binary, *json_fields_of(encoded))
         item.ttl_s = ttl_s
         if encoded.modified_at_ms and not all(is_valid_term(term) for _, term in encoded.indexes):

@@ -108,6 +108,10 @@ class ModelFormat:
             return serialize(_with_readable_names(parse(body), instance))
         return body
 
+    def dump_decoded(self, instance: object, stored: Value) -> bytes:
+        """Like `dump`, but leave the iterators of an instance unconsumed."""
+        return self.dump(self.decode(stored) if _has_iterator(self.model) else instance)
+
     def compare(self, written: object, read: object) -> list[Difference]:
         """Return the differences between an instance and what is read in its place."""
         found = list(differences(written, read, self.model))
@@ -243,6 +247,11 @@ def _with_readable_names(content: Json, part: Part) -> Json:
 def _has_one_way_alias(model: type) -> bool:
     layouts = map(class_layout, _classes_in_schema(model))
     return any(layout and layout.renamed for layout in layouts)
+
+
+@lru_cache(maxsize=256)
+def _has_iterator(model: type) -> bool:
+    return any(children(part).get("type") == "generator" for part in _schema_parts(model))
 
 
 @lru_cache(maxsize=256)

@@ -366,7 +366,7 @@ def cannot_preserve(path: JsonPath, reason: str) -> BadRequest:
     """Return the error for an undeclared field that an update would lose or misplace."""
     what = f"the stored field {field_path(path)!r:.200}" if path else "unknown stored fields"
     return BadRequest(
-        f"update() cannot preserve {what}, which the codec's class does not declare: {reason}."
-        " Nothing was written. Declare the field, or pass drop_undeclared=True to remove all"
-        " undeclared fields"
+        f"cannot preserve {what}, which the codec's class does not declare: {reason}. Nothing was"
+        " written. Declare the field, or remove all undeclared fields with drop_undeclared=True in"
+        " an update, or with rewrite=True in a put"
     )

@@ -1,4 +1,4 @@
-"""Preserves whatever a model class cannot reproduce when `update` rewrites a document. Pure.
+"""Preserves whatever a model class cannot reproduce when a document is written back. Pure.
 
 Decoding and encoding would delete the fields of a newer class, mask secrets and round numbers.
 `merging.py` restores them. A class can read a document in arbitrary ways, so every merged document
@@ -7,6 +7,7 @@ is decoded and compared with the application's instance before it is written.
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass, replace
 from itertools import product
 from typing import Generic
@@ -21,7 +22,6 @@ from dynamo.client.models.merging import Merge, Removal, Unchanged, ValidationMe
 from dynamo.client.models.parts import parts_by_path
 from dynamo.client.models.round_trips import Cause, Difference, differences, overridden
 from dynamo.client.usage_warnings import UsageWarning, warn_at_caller
-from dynamo.client.values import Found
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
@@ -43,27 +43,26 @@ class UnknownFields(Generic[T]):
         self._drop_undeclared = drop_undeclared
         self._siblings: list[_Sibling] = []
         self._resolved: dict[JsonPath, object] = {}
-        self._failure: Exception | None = None
+        self._failure: str | None = None
 
-    def read(self, found: Found[T]) -> T | None:
-        """Return `found.value`, and record what each sibling was decoded to.
+    @property
+    def is_lossy(self) -> bool:
+        """Whether encoding the decoded instances would not reproduce the stored JSON."""
+        has_differences = any(sibling.stored != sibling.original for sibling in self._siblings)
+        return has_differences or self._failure is not None
 
-        Decoding the siblings again later would not do, because a default may be random.
-        """
-        current = replace(found, codec=replace(found.codec, decode=self._decode)).value
-        if all(sibling.stored == sibling.original for sibling in self._siblings):
-            self._siblings.clear()
-        elif len(found.siblings) > 1:
-            self._resolved = parts_by_path(current)
-            self._siblings.sort(key=lambda sibling: sibling.parts[()] is not current)
-        return current
+    def record_resolved(self, resolved: T) -> None:
+        """Record the instance into which the siblings were merged."""
+        self._resolved = parts_by_path(resolved)
+        self._siblings = sorted(self._siblings, key=lambda one: one.parts[()] is not resolved)
 
-    def _decode(self, sibling: Value) -> T:
+    def decode(self, sibling: Value) -> T:
+        """Decode a sibling, and record the result, since a default may differ the next time."""
         instance: T = self._format.decode(sibling)
         try:
-            original = self._format.dump(instance)
-        except (TypeError, ValueError, OverflowError) as error:
-            self._failure = error  # matters only if the update writes an instance
+            original = self._format.dump_decoded(instance, sibling)
+        except Exception as error:  # a serializer can raise anything
+            self._failure = str(error)  # matters only if the instance is written
             return instance
         parts: dict[JsonPath, object]
         parts = {(): instance} if original == sibling.body else parts_by_path(instance)
@@ -79,8 +78,12 @@ class UnknownFields(Generic[T]):
         """
         if self._failure is not None and not self._drop_undeclared:
             raise cannot_preserve((), f"the stored value cannot be encoded ({self._failure})")
-        if not self._siblings:
+        if not (self._siblings and self.is_lossy):
             return self._format.encode(instance)
+        if len(self._siblings) > 1 and not self._resolved:  # merged without a resolver
+            merged = copy(self)  # `origins.py` relies on this object gaining no references
+            merged.record_resolved(instance)
+            return merged.encode(instance)
         modified = self._format.dump(instance)
         errors: list[Exception] = []
         for removal, unchanged in product(Removal, Unchanged):
@@ -115,7 +118,7 @@ class UnknownFields(Generic[T]):
 
     def reject_moves(self, kept: object, elsewhere: Sequence[object]) -> None:
         """Raise `BadRequest` for undeclared fields of objects that only other keys now contain."""
-        if self._drop_undeclared or not self._siblings:
+        if self._drop_undeclared or not self.is_lossy:
             return
         staying = {id(part) for part in parts_by_path(kept).values()}
         leaving = {id(part) for part in parts_by_path(elsewhere).values()} - staying
@@ -220,13 +223,13 @@ def _listed(paths: list[JsonPath]) -> str:
 
 def _warn(paths: list[JsonPath], message: str) -> None:
     if paths:
-        warn_at_caller(f"update() {message.format(_listed(paths))}")
+        warn_at_caller(f"the write {message.format(_listed(paths))}")
 
 
 def _loss_error(paths: list[JsonPath], reason: str) -> BadRequest:
     return BadRequest(
-        f"update() cannot preserve the stored fields {_listed(paths)}: {reason}. Nothing was"
-        " written. Pass rewrite=True to store exactly what the function returns"
+        f"cannot preserve the stored fields {_listed(paths)}: {reason}. Nothing was written. Pass"
+        " rewrite=True to store exactly the new value"
     )
 
 
@@ -238,7 +241,7 @@ def _reject_changes_to_excluded_fields(found: list[Difference], merged: Value) -
             and content_at(document, difference.path) is not msgspec.UNSET
         ):
             raise BadRequest(
-                f"update() cannot change the stored field {field_path(difference.path)!r:.200},"
+                f"cannot change the stored field {field_path(difference.path)!r:.200},"
                 " which the codec's class excludes from its JSON. Nothing was written."
-                " Stop excluding the field, or replace the whole value with put()"
+                " Stop excluding the field, or pass rewrite=True to replace the whole value"
             )

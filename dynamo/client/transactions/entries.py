@@ -1,58 +1,49 @@
-"""Calls an application's function, and converts its results to a transaction's entries. Pure."""
+"""Calls an application's function, and converts its results to a transaction's entries. Pure.
+
+A result that is another key's value keeps its bytes and content type. If the other key no longer
+holds it, the value has moved, and keeps its expiry and other attributes too. A string or number can
+be another key's value by coincidence, as in a transfer between two balances, so it counts only if
+that key is deleted, or if strings trade places.
+"""
 
 import inspect
 import pickle
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, replace
-from enum import Enum
-from typing import Any, Final, NamedTuple
+from dataclasses import replace
+from typing import Any, NamedTuple
 
-from dynamo.client.codecs import JSON, Codec, ModelCodec, TransactionInstruction, decode_with
-from dynamo.client.indexes import Indexes
-from dynamo.client.inheritance import Inheritance
+from dynamo.client.codecs import (
+    ModelCodec,
+    UpdateInstruction,
+    are_same_codec,
+    decode_with,
+    encode_with,
+)
+from dynamo.client.indexes import with_index_entries
+from dynamo.client.inheritance import Inheritance, merge_entries
 from dynamo.client.models.round_trips import are_equal, differences, overridden
-from dynamo.client.revisions import Revision
+from dynamo.client.revisions import DELETE, Revision, Write, as_write
 from dynamo.client.values import Found
 from dynamo.core.bulk.bulk import encode_text_or_binary, json_fields_of
 from dynamo.core.bulk.transactions import Action, TransactionItem
-from dynamo.core.expiry.ttl import lifetime_errors
 from dynamo.core.ids import Key
+from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
 ChangeValues = Callable[..., Sequence[Any] | None]
 
 
-class _Deletion(TransactionInstruction, Enum):
-    DELETE = "delete"
-
-
-DELETE: Final = _Deletion.DELETE
-"""A result of the function of `Client.update` that deletes its key."""
-
-
-@dataclass(frozen=True, slots=True)
-class Write(TransactionInstruction):
-    """A result of the function of `Client.update` that also sets index terms or a TTL.
+class Plan(NamedTuple):
+    """The entries of a transaction, and what the update returns if it commits.
 
     Attributes:
-        value: The key's new value.
-        indexes: New secondary index terms by field. Other fields keep their terms.
-        ttl_s: The number of seconds until the value expires, or 0 for no expiry. By default, an
-            existing value keeps its expiry time.
+        moves: the entries that have the attributes of another key as they were read.
     """
-
-    value: Any
-    _: KW_ONLY
-    indexes: Indexes | None = None
-    ttl_s: float | None = None
-
-
-class Plan(NamedTuple):
-    """The entries of a transaction, and what the update returns if it commits."""
 
     entries: list[TransactionItem]
     values: tuple[Any, ...] | None
+    moves: Sequence[TransactionItem] = ()
 
 
 def plan_checks(reads: dict[Key, Found[Any]]) -> Plan:
@@ -74,31 +65,45 @@ def plan_change(
         for key, found in reads.items()
     ]
     returned = change(*(argument.value for argument in arguments))
-    results = _one_result_per_key(returned, len(arguments))
-    written = [result.value if isinstance(result, Write) else result for result in results]
-    for argument, value in zip(arguments, written, strict=True):
-        argument.reject_lossy_moves(value, written)
-    entries = []
-    values = []
+    results = _one_result_per_key(returned, [argument.value for argument in arguments])
     for argument, result in zip(arguments, results, strict=True):
-        entry, value = argument.apply(result, arguments)
-        entries.append(entry)
-        values.append(value)
-    return Plan(entries, None if returned is None else tuple(values))
+        argument.set_result(result)
+    for argument in arguments:
+        argument.follow_moves(arguments)
+    entries, values = zip(*(argument.apply() for argument in arguments), strict=True)
+    moves = [entry for entry, one in zip(entries, arguments, strict=True) if one.receives_move]
+    return Plan(list(entries), None if returned is None else values, moves)
 
 
-def _one_result_per_key(returned: object, count: int) -> Sequence[Any]:
+def _one_result_per_key(returned: object, values: Sequence[object]) -> Sequence[Any]:
+    count = len(values)
     if returned is None:
         return [None] * count
     if inspect.iscoroutine(returned):
         returned.close()
         raise BadRequest("the function of an update must not be async; define it with a plain def")
-    if not isinstance(returned, tuple | list) or len(returned) != count:
+    if (
+        not isinstance(returned, tuple | list)
+        or len(returned) != count
+        or _may_be_value(returned, values)
+    ):
         raise BadRequest(
             f"the function must return None, or a tuple with one result for each of the {count}"
-            f" keys, got {returned!r:.80}; use None as the result for a key that does not change"
+            f" keys, got {returned!r:.80}; use None as the result for a key that does not change,"
+            " and write (value,) for a single key"
         )
     return returned
+
+
+def _may_be_value(returned: Sequence[object], values: Sequence[object]) -> bool:
+    """Whether the function may have returned one key's new value in place of the results."""
+    if any(returned is value for value in values):
+        return True
+    if len(values) > 1 or returned[0] is None or isinstance(returned[0], UpdateInstruction):
+        return False
+    if isinstance(returned, list):
+        return values[0] is None or isinstance(values[0], list)
+    return isinstance(values[0], tuple) and not isinstance(returned[0], tuple | list | Value)
 
 
 class _Argument:
@@ -110,54 +115,93 @@ class _Argument:
         self._key = key
         self._found = found
         self._rewrites = rewrite
+        self._drops_undeclared = drop_undeclared and isinstance(found.codec, ModelCodec)
         self._inheritance = Inheritance(
-            replace(found),  # a copy has no decoded objects in common with another call
-            drop_undeclared=drop_undeclared and isinstance(found.codec, ModelCodec),
-            rewrite=rewrite,
+            found, drop_undeclared=self._drops_undeclared, rewrite=rewrite
         )
         self.value = self._inheritance.current
         self._pickled = _pickled(self.value)
+        self._write: Write | None = None
+        self._outcome: object = self.value  # the value after the commit, or DELETE
+        self._source: _Argument | None = None
+        self.receives_move = False
 
-    def apply(
-        self, result: object, arguments: Sequence["_Argument"]
-    ) -> tuple[TransactionItem, Any]:
-        """The entry for the function's `result`, and the key's value after the commit."""
+    def set_result(self, result: object) -> None:
+        """Record what the function has returned for this key."""
+        if result is DELETE:
+            self._outcome = DELETE
+        elif result is None:
+            self._require_unmodified()
+        elif result is not self.value or self._rewrites or not self._is_untouched():
+            self._write = as_write(result)
+            self._outcome = self._write.value
+
+    def follow_moves(self, arguments: Sequence["_Argument"]) -> None:
+        """Find the other key whose value is this key's result, and reject lossy partial moves."""
+        for other in arguments:
+            self._inheritance.learn_numbers_of(other._inheritance)
+        value = self._outcome
+        outcomes = [other._outcome for other in arguments if other is not self]
+        has_left = bool(self._found) and any(outcome is self.value for outcome in outcomes)
+        if value is self.value or not has_left:  # a whole value takes its unknown fields along
+            self._inheritance.reject_moves(value, outcomes)
+        if value is self.value:
+            return
+        is_text = isinstance(value, str | bytes)
+        is_distinct = not (is_text or isinstance(value, int | float)) or (is_text and has_left)
+        equal = [other for other in arguments if other.value is value]
+        moving = [
+            other
+            for other in equal
+            if other._outcome is DELETE or (is_distinct and other._outcome is not value)
+        ]
+        copied = equal if is_distinct or (is_text and not self._found) else []
+        used = [other._source for other in arguments]
+        self._source = min(moving or copied, key=used.count, default=None)  # pair up in order
+        self.receives_move = bool(moving)
+
+    def apply(self) -> tuple[TransactionItem, Any]:
+        """The key's entry, and its value after the commit."""
         key = self._key
         found = self._found
-        if result is DELETE:
+        write = self._write
+        if self._outcome is DELETE:
             return _entry(key, found, "delete" if found else "check"), None
-        if result is None:
-            self._require_unmodified()
+        if write is None:
             return _entry(key, found, "check"), self.value
-        if result is self.value and not self._rewrites and self._is_untouched():
-            return _entry(key, found, "check"), self.value
-        write = result if isinstance(result, Write) else Write(result)
-        if write.value is None or write.value is DELETE:
-            raise BadRequest(f"Write needs a value, got {write.value}; return that without Write")
-        if write.ttl_s is not None and (wrong := lifetime_errors({"ttl_s": write.ttl_s})):
-            raise BadRequest(f"ttl_s {wrong['ttl_s']}")
-        revision = self._revise(write, arguments)
+        if self._source and self.receives_move:
+            moved = with_index_entries(self._encode_value_of(self._source), write.indexes)
+            entry = _entry(key, found, "put", *json_fields_of(moved))
+            entry.ttl_s = write.ttl_s
+            if write.ttl_s is None:
+                entry.ttl_s = self._source._found.ttl_s or 0
+                entry.modified_at_ms = self._source._found.siblings[0].modified_at_ms  # no jitter
+            return entry, decode_with(moved, found.codec, found.key)
+        revision = self._inheritance.revise(write.value, write.indexes)
+        if self._source:
+            copied = self._encode_value_of(self._source)
+            own = revision.value
+            copied = replace(copied, meta=own.meta, indexes=own.indexes, links=own.links)
+            revision = revision._replace(value=copied)
         value = decode_with(revision.value, found.codec, found.key)
         if write.ttl_s is None and self._is_stored(revision):
             return _entry(key, found, "check"), value
         return _put_entry(key, found, revision, write.ttl_s), value
 
-    def reject_lossy_moves(self, own: object, written: Sequence[object]) -> None:
-        """Only a whole value takes its unknown fields along to another key."""
-        has_moved_whole = own is not self.value and any(value is self.value for value in written)
-        if own is not None and not has_moved_whole:
-            self._inheritance.reject_moves(own, written)
-
-    def _revise(self, write: Write, arguments: Sequence["_Argument"]) -> Revision:
-        """Encode a result. One that moves from another key keeps its digits and unknown fields."""
-        for other in arguments:
-            self._inheritance.learn_numbers_of(other._inheritance)
-        revision = self._inheritance.revise(write.value, write.indexes)
-        source = next((other for other in (self, *arguments) if other.value is write.value), self)
-        if source is self or not _are_same_format(source._found.codec, self._found.codec):
-            return revision
-        body = source._inheritance.encode(write.value).body
-        return revision._replace(value=replace(revision.value, body=body))
+    def _encode_value_of(self, source: "_Argument") -> Value:
+        """Encode another key's value with that key's attributes, and if possible with its bytes."""
+        stored = source._found.siblings[0]
+        codecs = self._found.codec, source._found.codec
+        if not are_same_codec(*codecs) and not isinstance(source.value, Value):
+            encoded = encode_with(source.value, self._found.codec)
+            if not all(isinstance(codec, ModelCodec) for codec in codecs):
+                meta = merge_entries(encoded.meta, stored.meta)
+                indexes = merge_entries(encoded.indexes, stored.indexes)
+                links = encoded.links or stored.links
+                return replace(encoded, meta=meta, indexes=indexes, links=links)
+        if source._is_untouched() and not self._rewrites and not self._drops_undeclared:
+            return stored
+        return source._inheritance.encode(source.value)
 
     def _is_stored(self, revision: Revision) -> bool:
         new = revision.value
@@ -198,11 +242,6 @@ def _pickled(value: object) -> bytes | None:
     with suppress(Exception):  # an application's `__reduce__` can raise anything
         return pickle.dumps(value)
     return None
-
-
-def _are_same_format(first: Codec[Any], second: Codec[Any]) -> bool:
-    are_models = isinstance(first, ModelCodec) and isinstance(second, ModelCodec)
-    return are_models or (first is JSON and second is JSON)
 
 
 def _put_entry(

@@ -64,9 +64,9 @@ type ValuesOf<Keys extends readonly unknown[]> = {
   -readonly [I in keyof Keys]: ValueOf<Keys[I]> | undefined;
 };
 type ResultsOf<Keys extends readonly unknown[]> = {
-  readonly [I in keyof Keys]:
-    ValueOf<Keys[I]> | Write<ValueOf<Keys[I]>> | typeof DELETE | undefined;
+  readonly [I in keyof Keys]: Result<ValueOf<Keys[I]>>;
 };
+type Result<T> = T | Write<T> | typeof DELETE | undefined;
 
 export interface TransactionOptions {
   timeoutS?: number;
@@ -74,12 +74,12 @@ export interface TransactionOptions {
   retryS?: number;
 }
 
-/** As a result of `client.update`, deletes its key. */
+/** As a result of an update's function, deletes its key. */
 export const DELETE: unique symbol;
 
 export interface WriteAttributes extends Pick<WriteOptions, "indexes" | "ttlS"> {}
 
-/** As a result of `client.update`, a value with new index terms or a new TTL. */
+/** As a result of an update's function, a value with new index terms or a new TTL. */
 export class Write<T> {
   constructor(value: T, attributes?: WriteAttributes);
   readonly value: T;
@@ -300,11 +300,11 @@ export interface Bucket<T> {
   put(key: Key, value: T, options?: PutOptions): Promise<void>;
   /**
    * Reads the value, calls `change`, and writes and returns the result unless it is undefined.
-   * `change` may be called several times.
+   * `change` may return `DELETE` or a `Write`, and may be called several times.
    */
   update(
     key: Key,
-    change: (value: T | undefined) => T | undefined | Promise<T | undefined>,
+    change: (value: T | undefined) => Result<T> | Promise<Result<T>>,
     options?: UpdateOptions<T>,
   ): Promise<T | undefined>;
   /**

@@ -2,5 +2,5 @@
 
 export { Client } from "./src/client.js";
 export { Increment, Members } from "./src/operations.js";
-export { DELETE, Write } from "./src/transactions.js";
+export { DELETE, Write } from "./src/updates.js";
 export { BulkError, DynamoError } from "./src/errors.js";

@@ -1,8 +1,11 @@
 // Makes the calls that drivers.py sends, one per line, and reports their outcomes as it does.
 
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 
-import { Client, DynamoError, Increment, Members } from "../../../dynamo/http/javascript/dynamo.js";
+import * as dynamo from "../../../dynamo/http/javascript/dynamo.js";
+
+const { Client, DELETE, DynamoError, Increment, Members, Write } = dynamo;
 
 class ApplicationError extends Error {}
 
@@ -16,6 +19,15 @@ const CHANGES = {
   raise() {
     throw new ApplicationError();
   },
+  delete: () => DELETE,
+  write: (old, attributes) => new Write(old, optionsOf(attributes)),
+  push(old, item) {
+    old.push(item);
+    return old;
+  },
+  same: (old) => old,
+  edit: (old, fields) => Object.assign(old, fields),
+  slow_increment: (old, pauseS) => sleep(1000 * pauseS, (old ?? 0) + 1),
 };
 const SPECIALS = {
   bytes: (items) => Uint8Array.from(items),
@@ -29,6 +41,10 @@ const SPECIALS = {
     ([name, argument]) =>
     (old) =>
       CHANGES[name](old, argument),
+  results:
+    (sources) =>
+    (...values) =>
+      Promise.all(sources.map(([index, change]) => change(values[index]))),
 };
 
 const clients = new Map();
@@ -92,10 +108,17 @@ async function call(request) {
     const { sizeBytes, ...counts } = await bucket.measurePrefix(key, options);
     return { ...counts, size_bytes: sizeBytes };
   }
-  if (method !== "editAndPut") return bucket[method](key, ...rest, options);
-  const found = await bucket.get(key);
-  found.value.push(...rest);
-  return bucket.put(key, found.value, { context: found.context });
+  if (method === "updateKeys") {
+    const targets = key.map((name) => [bucket, name]);
+    return clients.get(urls).update(targets, ...rest);
+  }
+  if (method !== "getAndPut") return bucket[method](key, ...rest, options);
+  const { how = "context", ...others } = options;
+  const [found] = how === "bulk" ? await bucket.getMany([key]) : [await bucket.get(key)];
+  const value = rest[0](found.value);
+  const { context } = found;
+  if (how === "bulk") return bucket.putMany([[key, value, { context }]], others);
+  return bucket.put(key, value, how === "context" ? { context, ...others } : others);
 }
 
 for await (const line of createInterface({ input: process.stdin })) {

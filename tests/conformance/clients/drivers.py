@@ -8,6 +8,7 @@ import inspect
 import json
 import math
 import subprocess
+import time
 import warnings
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import asdict
@@ -49,6 +50,12 @@ CHANGES = {
     "assign": lambda old, fields: old | fields,
     "nothing": lambda _old, _: None,
     "raise": _raise,
+    "delete": lambda _old, _: dynamo.DELETE,
+    "write": lambda old, attributes: dynamo.Write(old, **attributes),
+    "push": lambda old, item: old.append(item) or old,
+    "same": lambda old, _: old,
+    "edit": lambda old, fields: old.update(fields) or old,
+    "slow_increment": lambda old, pause_s: time.sleep(pause_s) or (old or 0) + 1,
 }
 SPECIALS = {
     "bytes": bytes,
@@ -58,6 +65,9 @@ SPECIALS = {
     "increment": dynamo.Increment,
     "add": lambda members: dynamo.Members(add=members),
     "change": lambda named: lambda old: CHANGES[named[0]](old, named[1]),
+    "results": lambda sources: (
+        lambda *values: tuple(built(change)(values[index]) for index, change in sources)
+    ),
 }
 
 
@@ -156,11 +166,12 @@ class PythonDriver:
         datatype, _, method = request["method"].rpartition(".")
         arguments = built(request["arguments"])
         target = bucket
-        if method == "edit_and_put":
-            key, item = arguments
-            found = self._finish(bucket.get(key))
-            found.value.append(item)
-            return self._finish(bucket.put(key, found.value, context=found.context))
+        if method == "get_and_put":
+            return self._get_and_put(bucket, *arguments, **request["options"])
+        if method == "update_keys":
+            keys, change = arguments
+            client = self._clients[tuple(request["urls"])]
+            return self._finish(client.update([(bucket, key) for key in keys], change))
         if datatype:
             target = getattr(bucket, datatype)(arguments.pop(0))
             if method in METHODS_WITH_MEMBERS:
@@ -169,6 +180,18 @@ class PythonDriver:
         if method == "watch":
             return self._items(result, limit=1)[0]
         return self._items(result) if method == "range" else self._finish(result)
+
+    def _get_and_put(self, bucket, key, change, how="context", **options):
+        if how == "bulk":
+            [found] = self._finish(bucket.get_many([key]))
+            write = dynamo.Put(key, change(found.value), found.context)
+            return self._finish(bucket.put_many([write], **options))
+        if how == "context":
+            found = self._finish(bucket.get(key))
+            value = change(found.value)
+            return self._finish(bucket.put(key, value, context=found.context, **options))
+        value = change(self._finish(bucket.get(key)).value)
+        return self._finish(bucket.put(key, value, **options))
 
     def _finish(self, result):
         return self._runner.run(result) if inspect.iscoroutine(result) else result

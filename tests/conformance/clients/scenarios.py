@@ -17,6 +17,7 @@ from tests.conformance.clients.steps import (
     failure,
     found,
     missing,
+    results,
     special,
 )
 
@@ -50,6 +51,21 @@ ATTRIBUTES = {
 }
 MANY = [f"k{number:04}" for number in range(1001)]
 INCREMENT = change("increment")
+DELETE = change("delete")
+SAME = change("same")
+MOVE = results((0, DELETE), (0, SAME))
+SWAP = results((1, SAME), (0, SAME))
+EXPIRING = {**ATTRIBUTES, "ttl_s": 600}
+STILL_EXPIRING = {**ATTRIBUTES, "ttl_s": Between(500, 600)}
+NO_ATTRIBUTES = {"meta": None, "indexes": None, "links": None, "ttl_s": 0}
+OTHER_ATTRIBUTES = {"meta": {"other": "x"}, "indexes": [["other_bin", "x"]], "ttl_s": 0}
+MOVABLE = {
+    "document": ("json", {"value": '{ "price": 1.10,\n "name": "\\u00e9" }'}),
+    "number": ("json", {"value": "1.10"}),
+    "text": ("text", {"value": "<p>Hi</p>", "content_type": "text/html"}),
+    "Latin-1 text": ("text", {"value_base64": "6ek=", "content_type": "text/html; charset=latin1"}),
+    "compressed value": ("bytes", {"value_base64": "H4sIAA==", "content_encoding": "gzip"}),
+}
 
 TWO_SIBLINGS = [
     call("get", "k").gives(missing()).remembered(),
@@ -102,7 +118,7 @@ SCENARIOS = {
     "edit of a result is stored": Scenario(
         [
             call("put", "k", ["milk"]),
-            call("edit_and_put", "k", "tea"),
+            call("get_and_put", "k", change("push", "tea")),
             call("get", "k").gives(found(["milk", "tea"])),
         ]
     ),
@@ -174,6 +190,136 @@ SCENARIOS = {
             call("get", "k").gives(found(1)),
         ]
     ),
+    **{
+        f"update deletes and sets attributes in a {bucket_type} bucket, merge={merge}": Scenario(
+            [
+                call("update", "k", DELETE).gives(None),
+                Store("k", {"value": "[1]", **ATTRIBUTES}),
+                call(
+                    "update",
+                    "k",
+                    change("write", {"ttl_s": 600, "indexes": {"age_int": 8}}),
+                    ttl_s=5000,
+                    indexes={"age_int": 9, "team_bin": []},
+                ).gives([1]),
+                Stored("k", {**STILL_EXPIRING, "indexes": [["age_int", "8"]]}),
+                call("update", "k", change("write", {"ttl_s": -1})).fails("bad-request"),
+                call("update", "k", DELETE, ttl_s=60).gives(None),
+                call("get", "k").gives(missing()),
+            ],
+            bucket_type=bucket_type,
+            merge=merge,
+        )
+        for bucket_type in ("default", "consistent", "latest")
+        for merge in (None, "union")
+    },
+    **{
+        f"{method} writes nothing if the key expires meanwhile": Scenario(
+            [
+                Store("k", {**json_text("1"), "ttl_s": 1.5}),
+                call(method, keys, function).gives(None),
+                call("get", "k").gives(missing()),
+            ],
+            bucket_type="consistent",
+        )
+        for method, keys, function in [
+            ("update", "k", change("slow_increment", 1.6)),
+            ("update_keys", ["k", "other"], results((0, change("slow_increment", 1.6)), (1, SAME))),
+        ]
+    },
+    "list of one item is not taken for the results of an update": Scenario(
+        [
+            call("put", "k", []),
+            call("update_keys", ["k"], change("append", "tea")).fails("bad-request"),
+            call("update_keys", ["k"], change("push", ["tea"])).fails("bad-request"),
+            call("update_keys", ["k"], results((0, change("append", "tea")))).gives([["tea"]]),
+            call("update_keys", ["k"], SAME).fails("bad-request"),
+            call("get", "k").gives(found(["tea"])),
+        ],
+        bucket_type="consistent",
+    ),
+    # -- writing back and moving -----------------------------------------------------------------
+    **{
+        f"{how} put keeps the digits and content type after an {edit}": Scenario(
+            [
+                Store("k", {**numbers_and('"name":"Ann"'), **EXPIRING}),
+                call("get_and_put", "k", change(edit, {"name": "Anne"}), how=how, keep="all"),
+                Stored("k", {"json": {**NUMBERS, "name": "Anne"}, **STILL_EXPIRING}),
+                call("get_and_put", "k", change(edit, {"name": "An"}), how=how),
+                Stored("k", {"json": {**NUMBERS, "name": "An"}, **ATTRIBUTES, **NO_ATTRIBUTES}),
+            ]
+        )
+        for how, edit in [
+            *(("context", "edit"), ("context", "assign")),
+            *(("bulk", "edit"), ("bulk", "assign")),
+            ("bare", "edit"),
+        ]
+    },
+    "text stays text in a put": Scenario(
+        [
+            Store("k", {"value": "<p>", "content_type": "text/html; charset=latin1"}),
+            call("get_and_put", "k", change("concatenate", "é")),
+            Stored("k", {"value": "<p>é", "content_type": "text/html; charset=utf-8"}),
+        ],
+        codec="text",
+    ),
+    **{
+        f"moved {name} keeps its bytes and attributes": Scenario(
+            [
+                Store("a", EXPIRING | entry),
+                Store("c", json_text('"replaced"') | OTHER_ATTRIBUTES),
+                call("update_keys", ["a", "b"], MOVE).gives(ANY),
+                Stored("b", STILL_EXPIRING | entry),
+                call("update_keys", ["b", "c"], MOVE).gives(ANY),
+                Stored("c", STILL_EXPIRING | entry),
+                call("get_many", ["a", "b"]).gives([missing(), missing()]),
+            ],
+            bucket_type="consistent",
+            codec=codec,
+        )
+        for name, (codec, entry) in MOVABLE.items()
+    },
+    **{
+        f"swapped or copied {name} keeps its bytes": Scenario(
+            [
+                Store("a", EXPIRING | entry),
+                Store("b", json_text('["other"]') | OTHER_ATTRIBUTES),
+                call("update_keys", ["a", "b"], SWAP).gives(ANY),
+                Stored("a", json_text('["other"]') | NO_ATTRIBUTES | OTHER_ATTRIBUTES),
+                Stored("b", STILL_EXPIRING | entry),
+                call("update_keys", ["b", "copy"], results((0, SAME), (0, SAME))).gives(ANY),
+                Stored("copy", ATTRIBUTES | entry | NO_ATTRIBUTES),
+            ],
+            bucket_type="consistent",
+            codec=codec,
+        )
+        for name, (codec, entry) in MOVABLE.items()
+        if name in ("document", "text")
+    },
+    "Write overrides the attributes of a moved value": Scenario(
+        [
+            Store("a", {"value": "[1]", **EXPIRING}),
+            call(
+                "update_keys",
+                ["a", "b"],
+                results(
+                    (0, DELETE), (0, change("write", {"ttl_s": 0, "indexes": {"age_int": []}}))
+                ),
+            ).gives([None, [1]]),
+            Stored("b", {**ATTRIBUTES, "indexes": [["team_bin", "red"]], "ttl_s": 0}),
+        ],
+        bucket_type="consistent",
+    ),
+    "number that equals another key's is not a move": Scenario(
+        [
+            Store("a", {"value": "1", **EXPIRING}),
+            Store("b", json_text("0") | OTHER_ATTRIBUTES),
+            call("update_keys", ["a", "b"], results((0, INCREMENT), (1, INCREMENT))).gives([2, 1]),
+            Stored("a", STILL_EXPIRING),
+            Stored("b", OTHER_ATTRIBUTES),
+        ],
+        bucket_type="consistent",
+    ),
     # -- conflicts -------------------------------------------------------------------------------
     "siblings need a merge function": Scenario(
         [
@@ -200,7 +346,7 @@ SCENARIOS = {
             call("get_many", ["k"]).gives([found(["milk", "tea"])]),
             call("range").gives([["k", found(["milk", "tea"])]]),
             call("watch", "k").gives(["k", found(["milk", "tea"])]),
-            call("edit_and_put", "k", "jam"),
+            call("get_and_put", "k", change("push", "jam")),
             call("get", "k").gives(Having({"values": [["milk", "tea", "jam"]]})),
         ],
         merge="union",

@@ -22,6 +22,11 @@ def change(name, argument=None):
     return special("change", [name, argument])
 
 
+def results(*sources):
+    """A function for `update_keys`. Each result is a `change` of the argument at an index."""
+    return special("results", [list(source) for source in sources])
+
+
 @dataclass(frozen=True)
 class Between:
     """Equals any number in a range."""
@@ -62,6 +67,9 @@ def failure(kind, *, definite=True, **fields):
 @dataclass(frozen=True)
 class Call:
     """A call of a bucket's method, or of a data type's, such as `set.add`.
+
+    `update_keys` is the client's `update`. `get_and_put` writes back a `change` of a value, where
+    `how` is `context`, `bulk` or `bare`, which has no context.
 
     Attributes:
         endpoints: The names of the client's endpoints, or None for those of the scenario.

@@ -12,6 +12,7 @@ from dynamo import Client, SyncClient
 from tests.conformance.clients.drivers import JavaScriptDriver, PythonDriver
 from tests.conformance.clients.endpoints import running_proxy, silent_port
 from tests.conformance.clients.map_scenarios import MAP_SCENARIOS
+from tests.conformance.clients.random_values import survival_scenario
 from tests.conformance.clients.scenarios import BUCKET_TYPES, SCENARIOS
 from tests.conformance.clients.steps import (
     CONTEXT,
@@ -24,8 +25,10 @@ from tests.conformance.clients.steps import (
     Store,
     Stored,
 )
+from tests.search import SEARCH, sized
 
 CLIENTS = ("async", "blocking", "javascript")
+OPTIONAL_FIELDS = ("content_encoding", "meta", "indexes", "links")
 FAR_NODES = {"n3", "n4", "n5"}
 
 
@@ -85,7 +88,8 @@ class Run:
                 entry.get("indexes", []).sort()
                 if "json" in fields:
                     entry["json"] = json.loads(entry["value"], parse_float=str, parse_int=str)
-                assert entry == Having(fields)
+                entry = dict.fromkeys(OPTIONAL_FIELDS) | entry
+                assert entry == Having(fields), f"{step!r:.1000} found {entry!r:.1000}"
             case LoseNextResponse():
                 self._site.proxy.loses_next_write = True
 
@@ -155,8 +159,18 @@ def cases():
             yield pytest.param(scenario, clients, id=f"{name}-{'-'.join(clients)}")
 
 
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("offset", range(sized(12, thorough=200)))
+def test_random_value_survives_put_update_and_move(site, offset, client):
+    run_scenario(site, survival_scenario(SEARCH.seed + offset), [client])
+
+
 @pytest.mark.parametrize(("scenario", "clients"), list(cases()))
 def test_client_conforms(site, scenario, clients):
+    run_scenario(site, scenario, clients)
+
+
+def run_scenario(site, scenario, clients):
     site.set_partitioned(scenario.is_partitioned)
     site.proxy.loses_next_write = False
     for driver in site.drivers.values():

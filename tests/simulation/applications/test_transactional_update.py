@@ -149,6 +149,70 @@ async def test_value_that_moves_to_another_key_keeps_its_digits(bank, codec):
     assert (await stock.get("new")).siblings[0].body == body
 
 
+@pytest.mark.parametrize("target_codec", [Item, Codec(pickle.dumps, pickle.loads)])
+@simulated
+async def test_moved_value_ignores_the_default_ttl_and_jitter_of_its_bucket(bank, target_codec):
+    source = bank.bucket("stock", Item)
+    target = bank.bucket("cache", target_codec)
+    await target.set_properties({"ttl_s": 60, "ttl_jitter": 0.9})
+
+    def move(item, _):
+        item.left += 1
+        return DELETE, item
+
+    for ttl_s in (0, 5000):
+        await source.put("k", Item(1, "x"), ttl_s=ttl_s, indexes={"shelf_bin": "top"})
+        await bank.client.update([(source, "k"), (target, "k")], move)
+        found = await target.get("k")
+        assert found.value == Item(2, "x")
+        assert found.siblings[0].indexes == (("shelf_bin", "top"),)
+        assert (found.ttl_s or 0) == pytest.approx(ttl_s, abs=5)
+
+
+@simulated
+async def test_transfer_that_exchanges_two_balances_moves_no_attributes(bank):
+    await bank.accounts.update("ann", lambda _: Write(110, indexes={"owner_bin": "ann"}, ttl_s=60))
+    assert await bank.client.update(bank.keys, transfer) == (100, 110)
+    ann, bob = await bank.accounts.get_many(["ann", "bob"])
+    assert (ann.siblings[0].indexes, bob.siblings[0].indexes) == ((("owner_bin", "ann"),), ())
+    assert ann.ttl_s
+    assert not bob.ttl_s
+
+
+@simulated
+async def test_list_is_refused_as_the_result_for_one_missing_key(bank):
+    keys = [(bank.accounts, "tags")]
+    with pytest.raises(BadRequest, match="tuple"):
+        await bank.client.update(keys, lambda tags: [*(tags or []), "new"])
+    assert await bank.client.update(keys, lambda _: (["new"],)) == (["new"],)
+    assert await bank.client.update(bank.keys[:1], lambda *all_: [n + 1 for n in all_]) == (101,)
+
+
+@pytest.mark.parametrize("bucket_type", ["default", "strict"])
+@pytest.mark.parametrize("rival", ["update", "delete"])
+@simulated
+async def test_delete_by_an_update_starts_over_after_a_lost_race(bank, bucket_type, rival):
+    holds = bank.client.bucket("holds", bucket_type=bucket_type, codec=JSON)
+    seen = []
+
+    async def race(request, send):
+        if not request.is_read and not request.path.endswith("/retries"):
+            bank.intercept = lambda request, send: send()
+            await (holds.update("k", lambda _: "bob") if rival == "update" else holds.delete("k"))
+        return await send()
+
+    def release(holder):
+        seen.append(holder)
+        return DELETE if holder == "ann" else None
+
+    await holds.put("k", "ann")
+    bank.intercept = race
+    await holds.update("k", release)
+    remaining = "bob" if rival == "update" else None
+    assert seen == ["ann", remaining]
+    assert (await holds.get("k")).value == remaining
+
+
 @simulated
 async def test_part_that_moves_to_another_key_keeps_its_digits(bank):
     body = b'{"items":[{"price":12345678901234567.80}],"tax":1.10}'

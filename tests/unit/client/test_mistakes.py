@@ -123,6 +123,6 @@ async def test_timeout_parameter_added_by_client_causes_no_warning():
 @pytest.mark.parametrize("result", [DELETE, Write("value", ttl_s=60)])
 async def test_result_for_a_transaction_is_never_stored_as_a_value(codec, result):
     async with node(STORED) as one, Client([one.url]) as client:
-        with pytest.raises(BadRequest, match=r"client\.update"):
+        with pytest.raises(BadRequest, match="function of an update"):
             await client.bucket("b", codec=codec).put("k", result)
     assert not one.bodies

@@ -6,11 +6,12 @@
 import { isBytes, utf8 } from "./bytes.js";
 import { encodeEntry } from "./entries.js";
 import { BulkError, check, DynamoError, errorOfResult, unconfirmedMiss } from "./errors.js";
-import { foundOf, isUnconfirmedMiss, numbersOf } from "./found.js";
+import { foundAt, isUnconfirmedMiss } from "./found.js";
 import { isPlainObject } from "./json.js";
 import { getKey, hadValue, withMembers } from "./keys.js";
 import { keyField, keyId } from "./names.js";
 import { changeQuery, checkOptions, PUT_ITEM, readQuery, writeQuery } from "./options.js";
+import { originOf } from "./origins.js";
 import { now } from "./transport.js";
 
 /** @import { BucketScope } from "./client.js" */
@@ -39,7 +40,7 @@ export function getMany(bucket, keys, options) {
         if (isUnconfirmed) throw unconfirmedMiss();
       }
       if (result.error) throw errorOfResult(result);
-      return foundOf(await withMembers(bucket, key, result, options), merge);
+      return foundAt(bucket, key, await withMembers(bucket, key, result, options), merge);
     });
   });
 }
@@ -55,7 +56,7 @@ export async function putMany(bucket, writes, options) {
     const [key, value, own = {}] = write;
     const { context, ttlS, indexes = options.indexes } = checkOptions(own, PUT_ITEM);
     hasContext ||= Boolean(context);
-    const entry = encodeEntry(value, { indexes, numbers: numbersOf(value) });
+    const entry = encodeEntry(value, { indexes, ...originOf(bucket, key, context, value) });
     return { key, fields: { ...entry, context, ttl_s: ttlS } };
   }
 

@@ -7,6 +7,7 @@ import { isPlainObject, parse, stringify } from "./json.js";
 /** @import { Occurrence } from "./digits.js" */
 
 const JSON_TYPE = /^application\/([^;]*\+)?json\s*(;|$)/i;
+const OTHER_CHARSET = /(;\s*charset\s*=)(?!\s*"?utf-?8)[^;]*/i;
 const DATATYPE_PREFIX = "application/riak_";
 
 /** The data type of an entry, if it has one. A large collection is a "summary" without members. */
@@ -66,6 +67,10 @@ export function decodeEntry(entry, numbers) {
  * @param {Occurrence[]} [details.numbers] The numbers that were read, which keep their digits.
  */
 export function encodeEntry(value, { indexes, replaced, numbers }) {
+  check(
+    typeof value !== "symbol" && tagOf(value) !== "Write",
+    "a symbol or a Write is not a value; only the function of an update can return DELETE or Write",
+  );
   const replacedFormat = replaced && formatOf(replaced);
   const entry = {};
   let format = "json";
@@ -81,15 +86,19 @@ export function encodeEntry(value, { indexes, replaced, numbers }) {
     entry.content_type = "application/json";
   }
   if (format === replacedFormat) {
-    entry.content_type = replaced.content_type;
+    const type = replaced.content_type;
+    entry.content_type = format === "bytes" ? type : type.replace(OTHER_CHARSET, "$1utf-8");
     entry.content_encoding = replaced.content_encoding;
   }
-  if (indexes) {
-    entry.indexes = termsByIndex(indexes).flatMap(([name, terms]) =>
-      terms.map((term) => [name, term]),
-    );
-  }
+  if (indexes) entry.indexes = withTerms([], indexes);
   return entry;
+}
+
+/** The index entries in which `indexes` has replaced the terms of the fields that it names. */
+export function withTerms(entries, indexes) {
+  const given = termsByIndex(indexes);
+  const kept = entries.filter(([field]) => !given.some(([name]) => name.toLowerCase() === field));
+  return [...kept, ...given.flatMap(([name, terms]) => terms.map((term) => [name, term]))];
 }
 
 /** @returns {[name: string, terms: string[]][]} */

@@ -2,14 +2,9 @@
 
 import { decodeEntry } from "./entries.js";
 import { check, DynamoError } from "./errors.js";
+import { rememberOrigin } from "./origins.js";
 
 /** @import { Occurrence } from "./digits.js" */
-
-/** @type {WeakMap<object, Occurrence[]>} */
-const numbersByValue = new WeakMap();
-
-/** The numbers of a value that was read, so that writing it back keeps their digits. */
-export const numbersOf = (value) => numbersByValue.get(value);
 
 /** Whether only stand-ins responded, and they have no value. */
 export function isUnconfirmedMiss({ primaries, values = [] }) {
@@ -21,14 +16,22 @@ export function isUnknown({ primaries, values, clock = {} }) {
   return primaries === 0 && values?.length === 0 && !Object.keys(clock).length;
 }
 
+/** The result of a read by the application, which may write its value back. */
+export function foundAt(bucket, key, state, merge) {
+  return foundOf(state, merge, [], (value, origin) =>
+    rememberOrigin(bucket, key, state.context, value, origin),
+  );
+}
+
 /**
  * Decodes and merges a key's state, once.
  * @param {any} state A document with the key's `values` and `context`.
  * @param {Function | undefined} merge
  * @param {Occurrence[]} numbers Receives the numbers that `value` is derived from.
+ * @param {Function} [onDecoded] Gets each value with its origin.
  * @returns {import("../dynamo.js").Found<any>}
  */
-export function foundOf({ values: siblings = [], context, primaries }, merge, numbers = []) {
+export function foundOf({ values: siblings = [], context, primaries }, merge, numbers, onDecoded) {
   const entries = siblings.filter((entry) => !entry.deleted);
   entries.sort((a, b) => a.modified_at_ms - b.modified_at_ms);
   const exists = entries.length > 0;
@@ -42,10 +45,12 @@ export function foundOf({ values: siblings = [], context, primaries }, merge, nu
     reachedPrimary: primaries !== 0,
     ttlS: exists && ttls.every(Boolean) ? Math.max(...ttls) : undefined,
   };
+  const unmerged = entries.length === 1 ? numbers : []; // the application may merge them itself
   defineOrDefer(found, "values", () =>
     entries.map((entry) => {
-      const own = entries.length === 1 ? numbers : [];
-      return withNumbers(decodeEntry(entry, own), own);
+      const value = decodeEntry(entry, unmerged);
+      onDecoded?.(value, { replaced: entry, numbers: unmerged });
+      return value;
     }),
   );
   defineOrDefer(found, "value", () => {
@@ -56,14 +61,10 @@ export function foundOf({ values: siblings = [], context, primaries }, merge, nu
     if (!merge || entries.length < 2) return found.values[0];
     const merged = merge(entries.map((entry) => decodeEntry(entry, numbers))); // it may modify them
     check(merged !== undefined && typeof merged?.then !== "function", "merge must return a value");
-    return withNumbers(merged, numbers);
+    onDecoded?.(merged, { replaced: entries.at(-1), numbers });
+    return merged;
   });
   return found;
-}
-
-function withNumbers(value, numbers) {
-  if (numbers.length && value && typeof value === "object") numbersByValue.set(value, numbers);
-  return value;
 }
 
 /** A property that cannot be computed throws when it is read, so that the others remain usable. */

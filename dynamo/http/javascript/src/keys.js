@@ -3,9 +3,10 @@
 import { readCollection } from "./datatypes.js";
 import { datatypeOf, encodeEntry } from "./entries.js";
 import { confirmMiss, unconfirmedMiss } from "./errors.js";
-import { foundOf, isUnconfirmedMiss, numbersOf } from "./found.js";
+import { foundAt, isUnconfirmedMiss } from "./found.js";
 import { segment } from "./names.js";
 import { changeQuery, readQuery } from "./options.js";
+import { originOf } from "./origins.js";
 
 /** @import { BucketScope } from "./client.js" */
 
@@ -41,13 +42,13 @@ export async function getKey(bucket, key, options) {
   if (isUnconfirmedMiss(state) && !options.allowPartial) {
     state = await confirmMiss(() => readState(bucket, key, { ...options, pr: 1 }));
   }
-  return foundOf(state, options.merge ?? bucket.merge);
+  return foundAt(bucket, key, state, options.merge ?? bucket.merge);
 }
 
 /** @param {BucketScope} bucket */
 export async function putKey(bucket, key, value, options) {
   const { context, ifNoneMatch, indexes, timeoutS } = options;
-  const entry = encodeEntry(value, { indexes, numbers: numbersOf(value) });
+  const entry = encodeEntry(value, { indexes, ...originOf(bucket, key, context, value) });
   const request = putRequest(keyPath(bucket, key), entry, options);
   const query = changeQuery(options);
   if (context && bucket.merge && !ifNoneMatch) await bucket.writer.checkMerge(bucket, timeoutS);
@@ -61,7 +62,8 @@ export async function putKey(bucket, key, value, options) {
  */
 function putRequest(path, entry, options) {
   const { context, ifNoneMatch } = options;
-  if (entry.value?.length <= BARE_CHARS_MAX && !entry.indexes && !ifNoneMatch) {
+  const isJson = entry.content_type === "application/json"; // a header could alter other types
+  if (isJson && entry.value?.length <= BARE_CHARS_MAX && !entry.indexes && !ifNoneMatch) {
     const headers = { "Content-Type": entry.content_type, ...contextHeader(context) };
     return { path, headers, body: entry.value };
   }

@@ -2,7 +2,7 @@
 
 import { termText } from "./entries.js";
 import { check } from "./errors.js";
-import { foundOf } from "./found.js";
+import { foundAt } from "./found.js";
 import { getKey, withMembers } from "./keys.js";
 import { keyOf } from "./names.js";
 import { readQuery } from "./options.js";
@@ -55,7 +55,7 @@ export async function* rangeOf(bucket, options) {
       const key = keyOf(result);
       const found = result.error
         ? await readAgain(key)
-        : foundOf(await withMembers(bucket, key, result, options), merge);
+        : foundAt(bucket, key, await withMembers(bucket, key, result, options), merge);
       if (!found?.exists) continue;
       limit--;
       yield [key, found];

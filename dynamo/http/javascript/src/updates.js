@@ -5,17 +5,43 @@ import { check, DynamoError, unconfirmedMiss } from "./errors.js";
 import { foundOf, isUnknown } from "./found.js";
 import { keyPath, readState } from "./keys.js";
 import { keyId } from "./names.js";
-import { writeQuery } from "./options.js";
+import { checkOptions, WRITE_ATTRIBUTES, writeQuery } from "./options.js";
 import { now, sleep } from "./transport.js";
 
+/** @import * as api from "../dynamo.js" */
 /** @import { BucketScope } from "./client.js" */
 
 export const RETRY_S = 30;
 
 const BACKOFFS_MAX = 1000;
+const WITHOUT_VALUE = { ttlS: undefined, ttlJitter: undefined, asObject: undefined };
 const NEEDS_MAJORITY =
   "without merge, update needs a majority of the key's primaries; to stay writable in a network" +
   " partition, pass merge";
+
+/** @type {typeof api.DELETE} */
+export const DELETE = /** @type {any} */ (Symbol("DELETE"));
+
+/** @template T */
+export class Write {
+  /**
+   * @param {T} value
+   * @param {api.WriteAttributes} attributes
+   */
+  constructor(value, attributes = {}) {
+    this.value = value;
+    this.attributes = /** @type {api.WriteAttributes} */ (
+      checkOptions(attributes, WRITE_ATTRIBUTES)
+    );
+  }
+
+  /** Makes any other call refuse it, instead of storing it as an object. */
+  get [Symbol.toStringTag]() {
+    return "Write";
+  }
+}
+
+export const asWrite = (result) => (result instanceof Write ? result : new Write(result));
 
 export const updateId = (bucket, key) => `${bucket.path}/${keyId(key)}`;
 
@@ -92,10 +118,8 @@ function waitForTurn(queue, limitMs) {
 /** @param {BucketScope} bucket */
 export function updateKey(bucket, key, change, options) {
   check(typeof change === "function", "update needs a function that returns the new value");
-  const { merge = bucket.merge, conditional, indexes, ttlS, timeoutS } = options;
-  const path = `${keyPath(bucket, key)}/versions`;
-  const keep = keptBy(options);
-  let expiresMs = Infinity; // the earliest expiry of the value that the previous attempt read
+  const { merge = bucket.merge, conditional, timeoutS } = options;
+  let expiresMs = Infinity; // the expiry that the previous attempt would have kept
 
   return bucket.updates.run([updateId(bucket, key)], options.retryS ?? RETRY_S, async () => {
     const isMerged = merge && !conditional && (await bucket.writer.keepsSiblings(bucket, timeoutS));
@@ -109,19 +133,20 @@ export function updateKey(bucket, key, change, options) {
     const isDatatype = found.entries.some(datatypeOf);
     check(!isDatatype, "the key holds a data type; change it with counter, set, map or hll");
     if (!found.exists && expiresMs <= now()) return {};
-    const value = await change(found.value);
-    if (value === undefined && isUnknown(state)) throw unconfirmedMiss();
-    if (value === undefined) return {};
+    const result = await change(found.value);
+    if (result === undefined || (result === DELETE && !found.exists)) {
+      if (isUnknown(state)) throw unconfirmedMiss();
+      return {};
+    }
 
-    const entry = encodeEntry(value, { indexes, numbers, replaced: found.entries.at(-1) });
-    const sloppyCondition = isMerged ? undefined : false;
+    const { value, ...request } = requestFor(result, found, numbers, options);
+    if (!isMerged) request.query.sloppy_condition = false;
     try {
       await bucket.writer.write(bucket, {
+        ...request,
         kind: "keyed",
-        path,
-        query: writeQuery({ ...options, sloppyCondition, keep: found.exists ? keep : undefined }),
-        headers: isMerged ? {} : unchangedSince(found, state.etag),
-        body: JSON.stringify({ ...entry, context: found.context }),
+        path: keyPath(bucket, key) + request.path,
+        headers: { ...request.headers, ...(isMerged ? {} : unchangedSince(found, state.etag)) },
         isConditional: true,
         url: state.url,
         timeoutS,
@@ -129,10 +154,26 @@ export function updateKey(bucket, key, change, options) {
       return { value };
     } catch (error) {
       if (error?.status !== 412 && error?.code !== "too-many-siblings") return explain(error);
-      expiresMs = ttlS === undefined && found.ttlS ? askedMs + 1000 * found.ttlS : Infinity;
+      const keepsExpiry = found.ttlS && result !== DELETE && request.query.ttl_s === undefined;
+      expiresMs = keepsExpiry ? askedMs + 1000 * found.ttlS : Infinity;
       return { lostRace: error };
     }
   });
+}
+
+/** The request for a function's result, with its path below the key's, and the `value` it stores. */
+function requestFor(result, { exists, entries, context }, numbers, options) {
+  if (result === DELETE) {
+    const query = writeQuery({ ...options, ...WITHOUT_VALUE });
+    return { path: "/delete", query, headers: { "X-Riak-Vclock": context } };
+  }
+  const { value, attributes } = asWrite(result);
+  const terms = [options.indexes, attributes.indexes].flatMap((given) => termsByIndex(given ?? {}));
+  const indexes = new Map(terms.map(([name, listed]) => [name.toLowerCase(), listed]));
+  const own = { ...options, ...attributes, indexes };
+  const entry = encodeEntry(value, { indexes, numbers, replaced: entries.at(-1) });
+  const query = writeQuery({ ...own, keep: exists ? keptBy(own) : undefined });
+  return { value, path: "/versions", query, body: JSON.stringify({ ...entry, context }) };
 }
 
 /** What the node keeps of the replaced value: each attribute that the update does not mention. */

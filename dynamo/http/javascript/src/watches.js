@@ -2,7 +2,7 @@
 
 import { datatypeEntry } from "./entries.js";
 import { check, DynamoError, STAND_INS } from "./errors.js";
-import { foundOf, isUnknown } from "./found.js";
+import { foundAt, isUnknown } from "./found.js";
 import { parse } from "./json.js";
 import { readState } from "./keys.js";
 import { keyId, keyOf, segment, withQuery } from "./names.js";
@@ -28,7 +28,9 @@ export async function* watchKeys(bucket, options) {
     withQuery(`${bucket.path}/watch`, { key: keys, group, prefix, start, end }),
     options,
   );
-  for await (const [key, state] of watch.states(signal)) yield [key, foundOf(state, merge)];
+  for await (const [key, state] of watch.states(signal)) {
+    yield [key, foundAt(bucket, key, state, merge)];
+  }
 }
 
 /** Parses an event. A data type gets `values`, as any other state has. */
