@@ -4,7 +4,7 @@ The node keeps the metadata, index entries and links (`revisions.py`). The predi
 `update` returns, and shows whether a custom codec could still decode the value with them.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import reduce
@@ -46,6 +46,7 @@ class Inheritance(Generic[T]):
 
     Attributes:
         current: The value to pass to the application's function, which may modify it in place.
+        origin: The stored JSON from which it was decoded.
     """
 
     def __init__(
@@ -56,20 +57,18 @@ class Inheritance(Generic[T]):
         if drop_undeclared and not isinstance(codec, ModelCodec):
             warn_at_caller("drop_undeclared has no effect unless the codec is a model class")
         origin = Origin(codec, drop_undeclared=drop_undeclared)
-        self._unknown = origin.unknown
-        self._numbers = origin.numbers
+        self.origin = origin
         if not rewrite:
             codec = origin.codec
         live = [sibling for sibling in found.siblings if not sibling.deleted]
         decoded = decode_siblings(live, codec, found.key, found.resolve, origin.unknown)
-        current = next(iter(decoded), None)
-        self.current = current
+        self.current = next(iter(decoded), None)
         self._siblings = sorted(live, key=lambda sibling: sibling.modified_at_ms)
         self._codec = codec
         # Without a codec, `current` is a sibling or the resolver's result.
         self._resolved: Value | None = None
-        if codec is NO_CODEC and isinstance(current, Value):
-            self._resolved = current
+        if codec is NO_CODEC and isinstance(self.current, Value):
+            self._resolved = self.current
         self._stores_defaults = rewrite and isinstance(codec, ModelCodec)
 
     def encode(self, changed: T | Value | bytes) -> Value:
@@ -90,15 +89,6 @@ class Inheritance(Generic[T]):
             bare = replace(self._siblings[-1], meta=(), indexes=(), links=())
             explicit += own.keys() & attributes_of([self._derived_from(bare)])
         return revise(self._siblings, value, explicit)
-
-    def learn_numbers_of(self, other: "Inheritance[Any]") -> None:
-        """Keep the digits of the numbers that the application moves here from another key."""
-        self._numbers.learn_texts_of(other._numbers)
-
-    def reject_moves(self, kept: object, elsewhere: Sequence[object]) -> None:
-        """Raise `BadRequest` if an object with undeclared fields has left for another key."""
-        if self._unknown is not None:
-            self._unknown.reject_moves(kept, elsewhere)
 
     def _encode_alone(self, changed: T | Value | bytes) -> Value:
         if self._stores_defaults:

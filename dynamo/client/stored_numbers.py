@@ -50,12 +50,9 @@ class StoredNumbers:
             number = float(text)
             floats.append(number)
             self._texts[id(number)] = text
-            if "e" in text or text != repr(number):
-                self._has_unusual_text = True
             return number
 
-        if NEGATIVE_ZERO.search(value.body):
-            self._has_unusual_text = True
+        self._has_unusual_text |= has_unusual_number(value.body)
         return json.loads(value.body, parse_float=parse_float)
 
     def learn_texts_of(self, other: "StoredNumbers") -> None:

@@ -138,13 +138,14 @@ class _Argument:
 
     def follow_moves(self, arguments: Sequence["_Argument"]) -> None:
         """Find the other key whose value is this key's result, and reject lossy partial moves."""
+        origin = self._inheritance.origin
         for other in arguments:
-            self._inheritance.learn_numbers_of(other._inheritance)
+            origin.numbers.learn_texts_of(other._inheritance.origin.numbers)
         value = self._outcome
         outcomes = [other._outcome for other in arguments if other is not self]
         has_left = bool(self._found) and any(outcome is self.value for outcome in outcomes)
-        if value is self.value or not has_left:  # a whole value takes its unknown fields along
-            self._inheritance.reject_moves(value, outcomes)
+        if origin.unknown and (value is self.value or not has_left):
+            origin.unknown.reject_moves(value, outcomes)  # they move only with a whole value
         if value is self.value:
             return
         is_text = isinstance(value, str | bytes)
@@ -186,7 +187,12 @@ class _Argument:
         value = decode_with(revision.value, found.codec, found.key)
         if write.ttl_s is None and self._is_stored(revision):
             return _entry(key, found, "check"), value
-        return _put_entry(key, found, revision, write.ttl_s), value
+        keep_ttl = write.ttl_s is None
+        sent, keep = revision.as_put(keep_ttl=keep_ttl) if found else (revision.value, "")
+        entry = _entry(key, found, "put", *json_fields_of(sent))
+        entry.keep = keep.split(",") if keep else None
+        entry.ttl_s = write.ttl_s
+        return entry, value
 
     def _encode_value_of(self, source: "_Argument") -> Value:
         """Encode another key's value with that key's attributes, and if possible with its bytes."""
@@ -242,19 +248,6 @@ def _pickled(value: object) -> bytes | None:
     with suppress(Exception):  # an application's `__reduce__` can raise anything
         return pickle.dumps(value)
     return None
-
-
-def _put_entry(
-    key: Key, found: Found[Any], revision: Revision, ttl_s: float | None
-) -> TransactionItem:
-    value = revision.value
-    keep = None
-    if found:
-        value, keep = revision.as_put(keep_ttl=ttl_s is None)
-    entry = _entry(key, found, "put", *json_fields_of(value))
-    entry.keep = keep.split(",") if keep else None
-    entry.ttl_s = ttl_s
-    return entry
 
 
 def _entry(key: Key, found: Found[Any], action: Action, *value_fields: Any) -> TransactionItem:  # noqa: ANN401
