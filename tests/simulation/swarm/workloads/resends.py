@@ -7,7 +7,7 @@ import asyncio
 import json
 from uuid import UUID
 
-from tests.simulation.swarm.engine.guarantees import DETECTION_S
+from tests.simulation.swarm.engine.guarantees import DETECTION_S, Needs
 from tests.simulation.swarm.engine.ports import ask_http
 from tests.simulation.swarm.engine.site import path_of
 from tests.simulation.swarm.engine.workload import Workload
@@ -50,7 +50,8 @@ class _Resends(Workload):
 
     def send(self, request, key):
         method, path, body, headers = request
-        return self.http(method, path, body, keys=[key], headers=headers)
+        needs = Needs.MAJORITY if "If-None-Match" in headers else None
+        return self.http(method, path, body, keys=[key], headers=headers, needs=needs)
 
 
 class ResentObjects(_Resends):
