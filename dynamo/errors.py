@@ -368,7 +368,7 @@ class BallotTooLow(RequestError):
 
 
 class Overtaken(RequestError):
-    """An overwrite was not stored, because a later conditional write had reached its coordinator.
+    """An overwrite was not stored, because a later write may have overtaken it.
 
     The node that can see the overwrite's client handles it (`core/objects/late_writes.py`).
     """

@@ -1,4 +1,4 @@
-"""Finds the conditional writes that other writes have superseded without having seen them.
+"""Finds the writes that other writes have superseded without having seen them.
 
 `objects/overwrites.py` states the rules. Two facts that they need must outlive the value that
 established them, so they are entries in the key's clock, which every later write inherits:
@@ -11,8 +11,16 @@ Neither entry has values.
 
 from typing import Final
 
-from dynamo.core.encoding.codec import CONTEXT_COUNTER_MAX, decode_value, provenance_of
-from dynamo.core.ids import Actor, Dot
+from dynamo.core.encoding.codec import (
+    CONTEXT_COUNTER_MAX,
+    NO_PROVENANCE,
+    Provenance,
+    decode_value,
+    provenance_of,
+    with_policy,
+    with_provenance,
+)
+from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.values import Conflicts, Value, is_reclaimed
 from dynamo.core.versioning.siblings import Context, Encoded, Siblings
 from dynamo.core.versioning.stamps import cluster_of, term_rank
@@ -21,6 +29,7 @@ OVERWRITE_WINDOW_MS: Final = 2000
 """An overwrite supersedes only the conditional writes that began at most this long after it."""
 
 TERM_PREFIX: Final = b"\xca\x9dtm"
+_REGION_PREFIX: Final = b"\xca\x9b"
 _CUT_OFF_PREFIX: Final = b"\xca\x9e"
 
 
@@ -36,6 +45,18 @@ def term_entry(stamp: bytes, clock: Context) -> Dot:
 def cut_off_entry(overwrite: Dot) -> Dot:
     """The clock entry which records that the overwrite with this dot has missed its majority."""
     return Dot(Actor(_CUT_OFF_PREFIX + overwrite.actor[len(_CUT_OFF_PREFIX) :]), overwrite.counter)
+
+
+def with_region(value: bytes, region_id: str) -> bytes:
+    """An encoded overwrite that competes only within a region (rule 3)."""
+    region = Actor((_REGION_PREFIX + bytes.fromhex(region_id))[:ACTOR_BYTES])
+    return with_provenance(with_policy(value, Conflicts.SIBLINGS), Provenance(term=Dot(region, 1)))
+
+
+def region_of_overwrite(value: Encoded) -> Actor | None:
+    """The region within which a value competes by time (rule 3). It takes the place of a term."""
+    term = provenance_of(value).term
+    return term.actor if term is not None and term.actor.startswith(_REGION_PREFIX) else None
 
 
 def is_of_earlier_term(value: Encoded, clock: Context) -> bool:
@@ -68,19 +89,18 @@ def without_superseded(
     Raises:
         CodecError: a stored value is malformed.
     """
-    if len(siblings) < 2 or not any(_is_conditional(value) for _, value in siblings):
+    if len(siblings) < 2 or all(provenance_of(value) is NO_PROVENANCE for _, value in siblings):
         return siblings
     clock = state.version_vector()
     values = {dot: decode_value(value) for dot, value in siblings}
     until_ms = max(supersedes_until_ms(dot, value, clock) for dot, value in values.items())
+    regions = {dot: region_of_overwrite(value) for dot, value in siblings}
+    oldest_first = sorted(values, key=lambda dot: (values[dot].modified_at_ms, dot))
+    winners = {regions[dot]: dot for dot in oldest_first}
     left = [
         (dot, value)
         for dot, value in siblings
         if not (is_of_earlier_term(value, clock) or yields_to(value, until_ms))
+        and (regions[dot] is None or winners[regions[dot]] == dot)
     ]
     return siblings if all(values[dot].is_touch for dot, _ in left) else left
-
-
-def _is_conditional(value: Encoded) -> bool:
-    provenance = provenance_of(value)
-    return provenance.yields_to_overwrites or provenance.term is not None

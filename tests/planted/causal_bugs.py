@@ -2,6 +2,7 @@
 
 from dynamo.api.objects import writes
 from dynamo.api.objects.puts import ObjectPuts
+from dynamo.core import conditional_order
 from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import QuorumError
@@ -64,7 +65,7 @@ def overwrite_ignores_its_read():
 
 def overwrites_never_compete():
     """Concurrent overwrites become siblings, even in a healthy cluster."""
-    return replaced(overwriter, "competes_by_time", lambda _: lambda *_, **__: False)
+    return replaced(Overwriter, "settle", lambda right: lambda self, put, _: right(self, put, 0))
 
 
 def overwrite_does_not_wait_for_majority():
@@ -73,10 +74,12 @@ def overwrite_does_not_wait_for_majority():
 
 
 def overwrite_competes_in_shared_bucket():
-    def wrong(right):
-        return lambda primaries, replicas, **_: right(primaries, replicas, is_shared=False)
+    return replaced(overwriter, "with_region", lambda _: lambda value, _region: value)
 
-    return replaced(overwriter, "competes_by_time", wrong)
+
+def overwrite_does_not_compete_within_its_region():
+    """Overwrites that bypass the key's first primary become siblings."""
+    return replaced(conditional_order, "region_of_overwrite", lambda _: lambda _value: None)
 
 
 # -- overwrites whose read reaches fewer -----------------------------------------------------------

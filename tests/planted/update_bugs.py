@@ -117,7 +117,8 @@ def kept_touch_misses_siblings():
 def abandoned_overwrite_carries_on():
     """The checks back each other up, so `test_abandoned_writes.py` removes them one at a time."""
     with (
-        replaced(HttpConnection, "_on_late_close", _returning(None)),
+        replaced(HttpConnection, "_probe_client", _returning(None)),
+        replaced(HttpConnection, "_on_close_after_stall", _returning(None)),
         replaced(ClientSource, "is_waiting_after_read", _returning(True)),
         replaced(version_generator, "context_sparing_later_writes", _returning(None)),
         replaced(put.PutSteps, "mark_if_abandoned", _returning(None)),
@@ -125,5 +126,5 @@ def abandoned_overwrite_carries_on():
         yield
 
 
-def slowly_forwarded_overwrite_is_not_marked():
-    return replaced(put, "FORWARDED_S_MAX", lambda _: HOUR_MS / 1000)
+def slowly_forwarded_overwrite_is_not_returned():
+    return replaced(put, "DATE_VALID_S", lambda _: HOUR_MS / 1000)

@@ -8,11 +8,11 @@ written through another node. The decision depends on what the node can see of t
    in the socket at all. While input is unread, the write therefore starts only if the connection
    has not stalled for so long that the client may have given up. Short waits between which the
    connection made progress do not add up, so a pipeline can have any length.
-3. TCP does not distinguish a client that has closed its connection from one that has only finished
-   sending (`nc -N`). The write starts only if the sum of all waits is too short to notice.
-4. After a reset, the write never starts. Nor does it after a close that has come well after the
-   last request, because a client that has only finished sending says so at once. A Redis
-   client that has closed at once remains in case 3, even if a reply then provokes a reset.
+3. A close looks like the half-close of a client that has only finished sending (`nc -N`). A queued
+   write then starts only if the sum of all waits is too short to notice.
+4. After a reset, the write never starts, and a running HTTP write is cancelled. Only a closed
+   socket answers data with a reset, so the HTTP server turns case 3 into this one by sending the
+   start of the response early. A Redis client that has closed at once remains in case 3.
 
 A write that reads its key first is checked again after that read, which may have found what the
 client wrote after giving up. In case 3, the write then depends on the times of the values that were
@@ -37,7 +37,6 @@ class Presence(Enum):
     OPEN = auto()  # all input has been read, and no close has followed it
     UNKNOWN = auto()  # input is unread, and a close may be behind it
     ENDED = auto()  # closed or half-closed
-    LEFT = auto()  # it has waited for a response, and then closed or half-closed
     RESET = auto()  # no response can be delivered
 
 
@@ -56,5 +55,5 @@ def may_write_start(presence: Presence, *, waited_s: float, stalled_s: float) ->
             return stalled_s <= CLIENT_PATIENCE_S
         case Presence.ENDED:
             return waited_s <= NOTICEABLE_DELAY_S
-        case Presence.LEFT | Presence.RESET:
+        case Presence.RESET:
             return False

@@ -64,7 +64,6 @@ class RequestWait:
         "_client",
         "_clock_s",
         "_delayed_since_s",
-        "_has_closed_late",
         "_long_stall_expires_s",
         "_long_stall_s",
         "_memory_timeouts",
@@ -79,7 +78,6 @@ class RequestWait:
         self._waiters: dict[Hashable, Callable[[], None] | None] = {}
         self._memory_timeouts: dict[asyncio.Timeout, None] = {}
         self._delayed_since_s = self._clock_s()
-        self._has_closed_late = False
         self._waited_s = 0.0  # for resources, not including the time since `_began_s`
         self._began_s = 0.0
         self._behind_requests_s = 0.0  # what slow earlier requests add to that
@@ -138,9 +136,7 @@ class RequestWait:
                 and is_reset(client.descriptor)
             ):
                 transport.abort()  # a reset is reported only once
-            if transport.is_closing():
-                return Presence.RESET
-            return Presence.LEFT if self._has_closed_late else Presence.ENDED
+            return Presence.RESET if transport.is_closing() else Presence.ENDED
         if client.is_body_arriving():
             return Presence.OPEN  # the write is checked again after its last byte
         # The socket can be empty for a moment while input that was held back is still on its way.
@@ -235,10 +231,6 @@ class RequestWait:
 
     # -- events of the connection ----------------------------------------------------------------
 
-    def record_late_close(self) -> None:
-        """Record that the client has closed its side after it had waited for a response."""
-        self._has_closed_late = True
-
     def hurry(self) -> None:
         """End the waits that are not essential."""
         for hurry in list(self._waiters.values()):
@@ -308,7 +300,7 @@ def is_overwrite_wanted_after_read(client: WaitingClient, read_s: float) -> bool
     if client.check_write is not None:
         client.check_write()
     presence = (client.wait or RequestWait(client)).observe_client()
-    if presence in (Presence.LEFT, Presence.RESET):
+    if presence is Presence.RESET:
         raise Overloaded(
             "the client closed its connection while the key was being read;"
             " send the write again, and keep the connection open until the response arrives"

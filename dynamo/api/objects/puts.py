@@ -17,7 +17,12 @@ from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import ReplaceObject
-from dynamo.core.encoding.codec import decode_siblings, is_context_of_miss, with_provenance
+from dynamo.core.encoding.codec import (
+    decode_siblings,
+    is_context_of_miss,
+    provenance_of,
+    with_provenance,
+)
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.objects.kept_attributes import (
     KeptValue,
@@ -190,6 +195,7 @@ class ObjectPuts(ObjectWrites):
             alias=None if plan.attempt is None else plan.attempt.alias,
         )
         if provenance is not None:
+            provenance = structs.replace(provenance, term=provenance_of(request.change.value).term)
             request.change.value = with_provenance(request.change.value, provenance)
         request.change.keep = keep
         if plan.attempt is not None:

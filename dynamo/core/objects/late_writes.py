@@ -1,34 +1,37 @@
-"""Keeps a delayed write without a context from replacing what was written after it arrived.
+"""Keeps a delayed write without a context from replacing what was written after its client left.
 
-Its client may have given up, and written a newer value or deleted the key through another node.
-Such a write replaces values that its client has not seen at three points:
+That client may have written a newer value or deleted the key through another node. While the client
+waits, however, all other writes are concurrent with its own, which may therefore replace them. So
+an overwrite is *dated* at a time when its client was waiting, and only the client's node may
+advance that date. The overwrite replaces values that its client has not seen at three points:
 
 1. It replaces what its read finds. If the client has left by the end of that read, the write is
    rejected (`api/fairness/delayed_writes.py`). If the node cannot tell, `require_no_later_write`
    decides.
 2. It replaces what its coordinator holds. The coordinator of a forwarded write cannot see the
    client, so it spares the later writes (`context_sparing_later_writes`).
-3. It supersedes concurrent conditional writes (`overwrites.py`, rule 4). A coordinator that holds a
-   later one returns the write (`require_no_conditional_write`). If the client is still waiting, the
-   two writes are concurrent, and the client's node coordinates the overwrite itself.
+3. It supersedes concurrent conditional writes (`overwrites.py`, rule 4), unless its client's node
+   coordinates it and sees the client leave (rule 5).
+
+A coordinator *returns* the write, without storing it, if it holds a later conditional write or is
+too late to know. The client's node then starts again at point 1, and coordinates the write itself.
+A delay thus changes the coordinator, but never makes a sibling.
 
 These rules compare cluster times, so they miss a write that follows within the clocks' skew.
 """
 
 from typing import Final
 
-from dynamo.core.conditional_order import cut_off_entry
-from dynamo.core.encoding.codec import provenance_of, write_and_expiry_times
+from dynamo.core.conditional_order import region_of_overwrite
+from dynamo.core.encoding.codec import policy_of, provenance_of, write_and_expiry_times
 from dynamo.core.expiry.expiry_times import context_covering_dots
-from dynamo.core.ids import Actor, Dot
+from dynamo.core.ids import Dot
+from dynamo.core.values import Conflicts
 from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
 from dynamo.errors import Overloaded, Overtaken
 
-FORWARDED_S_MAX: Final = 0.5
-"""An overwrite that takes longer to reach its coordinator supersedes no conditional write.
-
-The coordinator may have been frozen, and then lacks the writes that the client has made meanwhile.
-"""
+DATE_VALID_S: Final = 0.5
+"""An overwrite that has waited for longer at one step needs its client's node to confirm it."""
 
 OVERTAKEN_MS_MIN: Final = 20
 """Writes that arrive within this time of each other race, and either may replace the other."""
@@ -42,15 +45,10 @@ def require_no_later_write(found: Siblings, arrived_ms: int) -> None:
         CodecError: a stored value is malformed.
     """
     if any(write_and_expiry_times(value)[0] > arrived_ms for _, value in found.dots()):
-        raise client_may_have_left()
-
-
-def client_may_have_left() -> Overloaded:
-    """The error for a write that would replace a later one, on behalf of an absent client."""
-    return Overloaded(
-        "the key was written again after this request arrived, and its client may have closed"
-        " the connection; send it again, and keep the connection open until the response arrives"
-    )
+        raise Overloaded(
+            "the key was written again after this request arrived, and its client may have closed"
+            " the connection; send it again, and do not close or half-close before the response"
+        )
 
 
 def context_sparing_later_writes(held: Siblings, value: bytes, context: Context) -> Context | None:
@@ -78,17 +76,16 @@ def context_sparing_later_writes(held: Siblings, value: bytes, context: Context)
     return join_contexts(context, context_covering_dots(held, earlier))
 
 
-def require_no_conditional_write(state: Siblings) -> None:
+def require_no_conditional_write(state: Siblings, overwrite: bytes) -> None:
     """Check the state that an overtaken overwrite would leave.
 
     Raises:
-        Overtaken: the overwrite would supersede a conditional write that it has spared.
+        Overtaken: it would supersede a conditional write that it has spared, or in a shared bucket
+            become the sibling of one.
     """
-    if any(provenance_of(value).yields_to_overwrites for _, value in state.dots()):
-        raise Overtaken("a conditional write has overtaken this write; send it again")
-
-
-def with_cut_off_mark(state: Siblings, actor: Actor) -> Siblings:
-    """Keep the overwrite that `actor` has just made from superseding any conditional write."""
-    counter, _ = state.entries[actor]
-    return state.supersede(dict([cut_off_entry(Dot(actor, counter))]))
+    is_shared = region_of_overwrite(overwrite) is not None
+    competes = policy_of(overwrite) is Conflicts.LATEST
+    for _, value in state.dots():
+        is_sibling = is_shared and region_of_overwrite(value) is None
+        if is_sibling or (competes and provenance_of(value).yields_to_overwrites):
+            raise Overtaken("a conditional write has overtaken this write; send it again")

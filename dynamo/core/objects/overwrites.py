@@ -15,9 +15,8 @@ Therefore, whatever its `r` and `w`:
 1. An overwrite competes only if its read reached most primaries. It then waits for most primaries
    itself, so the read of the next overwrite finds it.
 2. Any other overwrite is stored as a sibling, which loses nothing.
-3. So is an overwrite in a shared bucket, since a majority in one region says nothing about another.
-   It goes to the key's first primary, so that overwrites within a region replace each other.
-   If it has to bypass that primary, it can become a sibling of a concurrent overwrite.
+3. In a shared bucket, a majority in one region says nothing about another. An overwrite there is a
+   sibling that records its region, and competes only with the overwrites of that region.
 
 One overwrite can still be cut off between its read and its write, and then competes with those on
 the other side. So overwrites carry the cluster time, in which a wrong clock is outvoted.
@@ -28,8 +27,8 @@ ordered after a conditional write that is concurrent with it:
 
 4. A competing overwrite supersedes the conditional writes that it has not seen, if they began at
    most `OVERWRITE_WINDOW_MS` after it. For later ones it has arrived late, so it is their sibling.
-5. It is a sibling of all of them once its coordinator has given up on a majority, has seen its
-   client leave, or has received it too late to know what has overtaken it (`late_writes.py`).
+5. It is a sibling of all of them once its coordinator has given up on a majority, or has seen its
+   client leave (`late_writes.py`).
 6. A conditional write supersedes those of earlier terms that it has not seen. None of them was
    acknowledged, or its read would have found them.
 7. What a superseded write has replaced is lost with it. So rule 6 applies to a write only if a
@@ -45,7 +44,7 @@ A value records how it was stored (`Value.policy` and its provenance). `conflict
 from dataclasses import replace
 from typing import NamedTuple
 
-from dynamo.core.conditional_order import supersedes_until_ms, yields_to
+from dynamo.core.conditional_order import region_of_overwrite, supersedes_until_ms, yields_to
 from dynamo.core.encoding.codec import decode_value, provenance_of
 from dynamo.core.expiry.expiry_times import context_covering_dots, newest_value_sort_key
 from dynamo.core.quorums.quorum import WriteQuorum, majority
@@ -60,11 +59,6 @@ class OverwriteRead(NamedTuple):
     primaries: int
 
 
-def competes_by_time(primaries: int, replicas: int, *, is_shared: bool) -> bool:
-    """Whether an overwrite competes, if `primaries` of its key's `replicas` answered its read."""
-    return primaries >= majority(replicas) and not is_shared
-
-
 def quorum_of_competing_overwrite(quorum: WriteQuorum, replicas: int) -> WriteQuorum:
     """The quorum, made to wait for a majority. The write does not fail for lack of one."""
     if quorum.awaited_acks >= majority(replicas):
@@ -77,7 +71,7 @@ def replaced_without_term(state: Siblings) -> Context:
     return {
         actor: counter
         for actor, (counter, values) in state.entries.items()
-        if any(provenance_of(value).term is None for value in values)
+        if any(provenance_of(value).term is None or region_of_overwrite(value) for value in values)
     }
 
 

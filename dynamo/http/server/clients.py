@@ -7,7 +7,6 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from dynamo.http.server.heads import LargeHeadBudget
-from dynamo.http.server.input_ages import InputAges
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +34,6 @@ class ClientConnections:
         open: the connections, oldest first, so that a simulation closes them in the same order.
         tasks: the connections' tasks, each of which ends soon after its connection.
         heads: limits the memory that all connections use for large request headers.
-        input_ages: tells how long ago a connection has last received input.
         rejected_count: connections that were closed at once, as there were too many.
         is_draining: the node is stopping, so the next answer on each connection is its last.
         is_stopped: no further request is served.
@@ -47,7 +45,6 @@ class ClientConnections:
         self.open: dict[ClientConnection, None] = {}
         self.tasks: set[asyncio.Task[None]] = set()
         self.heads = LargeHeadBudget()
-        self.input_ages = InputAges()
         self.rejected_count = 0
         self.is_draining = False
         self.is_stopped = False

@@ -12,11 +12,13 @@ streamed listing, the task awaits the handler and sends the chunks instead.
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, cast
 
 from dynamo.api.client_source import ClientSource
+from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
 from dynamo.api.fairness.waits import (
     record_stall_before_response,
     record_wait_behind_request,
@@ -37,7 +39,6 @@ from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, as_awai
 from dynamo.http.request import HttpRequest
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.heads import UnknownMethod, UnreadableRequest
-from dynamo.http.server.input_ages import InputPeriod
 from dynamo.http.server.reader import RequestReader
 from dynamo.http.server.sender import ReplySender
 from dynamo.http.server.shedding import OverloadReplies
@@ -58,10 +59,7 @@ Many clients read the answer only after sending the whole body, even if that bod
 """
 
 HALF_CLOSED_S_MAX = 1.0
-"""How long requests are served after the end of input. The client may be waiting for the answers
-(`nc -N`) or may have gone; TCP does not tell which.
-
-A request that is still waiting for memory by then is rejected, and that response is sent."""
+"""How long reads and waits for memory continue after the end of input. Writes run to the end."""
 
 UNPARSED_BYTES_MAX: Final = 64 * 1024
 """The socket is not read while more than this many bytes wait for the parser."""
@@ -106,7 +104,7 @@ class HttpConnection(asyncio.Protocol):
         self._is_ending = False  # the connection closes after the current answer
         self._is_reading = True
         self._is_half_closed = False
-        self._last_input = InputPeriod()
+        self._began_s = 0.0  # of the current request
         self._pipelined_s: float | None = None  # since when a request waits behind the current one
         self._freeze_count = 0  # when the current request began
         # The body of an answered request, which is still arriving and is discarded.
@@ -137,8 +135,6 @@ class HttpConnection(asyncio.Protocol):
             return
         if self._linger_until_s is not None and data:
             self._deadline_s = min(self._loop.time() + UNREAD_S_MAX, self._linger_until_s)
-        ages = self._clients.input_ages
-        self._last_input = ages.current or ages.begin_period()
         self._reader.feed(data)
         self.advance()
 
@@ -151,15 +147,34 @@ class HttpConnection(asyncio.Protocol):
         if has_work and not (self._origin.is_encrypted or self._is_dropped_for_overload()):
             self._is_half_closed = True
             self._close_in(HALF_CLOSED_S_MAX)
-            if self._last_input.is_old or self._freezes.has_just_stalled():
-                self._on_late_close()
+            if self._freezes.has_just_stalled():
+                self._on_close_after_stall()
+            self._loop.call_at(self._began_s + NOTICEABLE_DELAY_S, self._probe_client)
             self._dispatcher.gate.on_end_of_input(self._source)
         return self._is_half_closed
 
-    def _on_late_close(self) -> None:
-        """Cancel the write in progress, whose client may now send a newer one to another node."""
+    def _probe_client(self, pause_s: float = 0.002) -> None:
+        """Tell a close from a half-close while a write is pending (`delayed_writes.py`).
+
+        A reset surfaces only when the socket is used again, so the probe is repeated.
+        """
+        if not self._transport.is_closing():
+            wait = self._source.wait  # a queued write is rejected anyway
+            if self._has_pending_write() and not (wait and wait.has_waiters):
+                self._sender.probe()
+            self._loop.call_later(pause_s, self._probe_client, 3 * pause_s)
+
+    def _has_pending_write(self) -> bool:
+        """Whether a write is running, or waits behind a request whose response has not begun."""
+        request = self._unanswered_request
+        if request is None or not request.content.is_whole:
+            return False
+        return any(map(_is_write, (request, *self._reader.requests)))
+
+    def _on_close_after_stall(self) -> None:
+        """Cancel the writes: their arrival time is unknown, and so is which writes are later."""
         wait = wait_of(self._source)
-        wait.record_late_close()
+        wait.record_slow_request(math.inf)
         request = self._unanswered_request
         if request is None or not (_is_write(request) and is_data_path(request.raw_path)):
             return
@@ -330,6 +345,7 @@ class HttpConnection(asyncio.Protocol):
         self._admitted_request = self._unanswered_request = request
         self._is_busy = True
         self._freeze_count = self._freezes.count
+        self._began_s = self._loop.time()
         ticket = source.ticket
         assert ticket is not None
         error = source.wait.late_write_error() if source.wait and ticket.is_write else None
@@ -576,25 +592,17 @@ class HttpConnection(asyncio.Protocol):
 
     def _on_timer(self) -> None:
         left_s = IDLE_S_MAX if self._is_busy else self._deadline_s - self._loop.time()
+        wait = self._source.wait
         if left_s > 0 and not self._is_half_closed:
             self._close_in(left_s)
         elif self._transport.is_closing():
             self.abort()
-        elif self._is_half_closed and self._reject_waiting_requests():
+        elif self._is_half_closed and (
+            (wait and wait.reject_memory_waits()) or self._has_pending_write()
+        ):
             self._close_in(HALF_CLOSED_S_MAX)
         else:
             self._close()
-
-    def _reject_waiting_requests(self) -> bool:
-        """Reject the requests that are waiting for memory. Returns whether a rejection will follow.
-
-        One also follows if a write is pipelined behind a read that is still running.
-        """
-        if self._source.wait is not None and self._source.wait.reject_memory_waits():
-            return True
-        request = self._unanswered_request
-        is_reading = request is not None and not _is_write(request)
-        return is_reading and any(map(_is_write, self._reader.requests))
 
     def _close(self) -> None:
         self._is_ending = True

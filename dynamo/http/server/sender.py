@@ -21,6 +21,7 @@ UNSENT_IN_KERNEL_BYTES: Final = 16 * 2**10
 """For a watch. The default of several megabytes would keep old states for a slow reader."""
 
 _BODILESS: Final = frozenset({204, 304})
+_RESPONSE_START: Final = b"HTTP/1.1 "
 
 
 class ReplySender:
@@ -30,8 +31,6 @@ class ReplySender:
         sent_bytes: the size of all response bodies so far, including their unsent part.
         writer: the connection's writer, which is blocked until the client has caught up.
     """
-
-    __slots__ = ("_caught_up", "_on_caught_up", "_on_failure", "_transport", "sent_bytes", "writer")
 
     is_executing = False  # as a `ClientLink`: no request runs while its body is arriving
 
@@ -46,6 +45,7 @@ class ReplySender:
         self._on_caught_up: Callable[[], None] | None = on_caught_up
         self._transport = transport
         self._caught_up: asyncio.Event | None = None
+        self._early_bytes = 0  # of the next response, which `probe` has sent
         self.sent_bytes = 0
         self.writer = PacedWriter(transport, self._on_unblocked)
 
@@ -87,6 +87,17 @@ class ReplySender:
         log.info("client is reading the response too slowly", extra={"peer": peer and peer[0]})
         self._transport.abort()
 
+    def probe(self) -> None:
+        """Send one more byte of the next response early. A closed socket answers with a reset."""
+        if byte := _RESPONSE_START[self._early_bytes : self._early_bytes + 1]:
+            self.writer.send((byte,))
+            self._early_bytes += 1
+
+    def _without_early_bytes(self, data: bytes) -> bytes:
+        rest = data[self._early_bytes :]
+        self._early_bytes = 0
+        return rest
+
     def send_continue(self) -> None:
         """Send `100 Continue`, so that the client sends its body."""
         self._write(b"HTTP/1.1 100 Continue\r\n\r\n")
@@ -96,6 +107,8 @@ class ReplySender:
         if reply.status >= 400 and reply.code is not ErrorCode.NOT_FOUND:
             self._on_failure(reply.error_code)
         head, body = encode_reply(method, reply, lines)
+        if self._early_bytes:
+            head = self._without_early_bytes(head)
         body_bytes = len(body)
         self.sent_bytes += body_bytes
         if body_bytes > PIECE_BYTES or self.writer.is_blocked:
@@ -130,7 +143,7 @@ class ReplySender:
 
     def _write(self, data: bytes) -> None:
         self.sent_bytes += len(data)
-        self.writer.send((data,))
+        self.writer.send((self._without_early_bytes(data),))
 
 
 def encode_reply(method: str, reply: HttpReply, lines: str) -> tuple[bytes, bytes]:

@@ -93,8 +93,13 @@ def run(scenario, *, is_primary=True):
     return in_world(1, OPTIONS, main)
 
 
-def values_after_abandoning(request, patience_s, later, *, exists=True, is_primary=True):
-    """Send a request to the slow node, close the connection, and write through another node."""
+def values_after_abandoning(
+    request, patience_s, later, *, exists=True, is_primary=True, resets=True
+):
+    """Send a request to the slow node, close the connection, and write through another node.
+
+    Without `resets`, the close remains indistinguishable from a half-close, as behind a proxy.
+    """
 
     async def scenario(node):
         if exists:
@@ -104,16 +109,19 @@ def values_after_abandoning(request, patience_s, later, *, exists=True, is_prima
         with closing(client.writer):
             client.writer.write(request)
             await asyncio.sleep(patience_s)
-        await asyncio.sleep(0.01)
-        await node.write_elsewhere(later, b"" if later == "DELETE" else b"<new>")
-        return await node.final_values()
+            (client.writer.close if resets else client.writer.write_eof)()
+            await asyncio.sleep(0.01)
+            await node.write_elsewhere(later, b"" if later == "DELETE" else b"<new>")
+            return await node.final_values()
 
     return run(scenario, is_primary=is_primary)
 
 
 @pytest.mark.parametrize(("write", "patience_s"), [*product(WRITES, (0, 0.15))])
-def test_write_that_is_abandoned_during_its_read_spares_a_later_put(write, patience_s):
-    assert values_after_abandoning(encode(*WRITES[write]), patience_s, "PUT") == ["new"]
+@pytest.mark.parametrize("resets", [True, False])
+def test_write_that_is_abandoned_during_its_read_spares_a_later_put(write, patience_s, resets):
+    request = encode(*WRITES[write])
+    assert values_after_abandoning(request, patience_s, "PUT", resets=resets) == ["new"]
 
 
 @pytest.mark.parametrize(("patience_s", "exists"), [(0, True), (0.15, True), (0.15, False)])
@@ -128,13 +136,13 @@ def test_put_that_is_abandoned_in_flight_does_not_supersede_a_later_update(patie
     assert "new" in values_after_abandoning(request, patience_s, "POST", is_primary=is_primary)
 
 
-def values_after_overtaking(write, after_s, *, is_primary, is_half_closed=False):
+def values_after_overtaking(write, after_s, *, is_primary, is_half_closed=False, delay_s=SLOW_S):
     """Update the key while a client waits for its write at the slow node."""
 
     async def scenario(node):
         await node.write_elsewhere("PUT", b"<first>")
         client = await node.connect()
-        node.delay(SLOW_S)
+        node.delay(delay_s)
         with closing(client.writer):
             client.writer.write(encode(*WRITES[write]))
             if is_half_closed:
@@ -153,9 +161,19 @@ def test_awaited_write_supersedes_an_update_that_overtakes_it(write, values, aft
     assert values_after_overtaking(write, after_s, is_primary=is_primary) == (204, values)
 
 
+@pytest.mark.parametrize("is_primary", [False, True])
+@pytest.mark.parametrize(
+    ("delay_s", "after_s"), [*product([0.7], (0.1, 0.8, 1.4, 2.05, 2.6)), (1.2, 2.3)]
+)
+def test_long_delay_does_not_make_an_awaited_put_a_sibling(delay_s, after_s, is_primary):
+    status, values = values_after_overtaking("put", after_s, is_primary=is_primary, delay_s=delay_s)
+    assert (status, len(values)) == (204, 1)
+
+
 @pytest.mark.parametrize("write", ["put", "delete"])
-def test_overtaken_write_of_a_client_that_may_have_left_is_refused(write):
-    outcome = values_after_overtaking(write, 0.45, is_primary=False, is_half_closed=True)
+@pytest.mark.parametrize("after_s", [0.45, 0.7])
+def test_overtaken_write_of_a_client_that_may_have_left_is_refused(write, after_s):
+    outcome = values_after_overtaking(write, after_s, is_primary=False, is_half_closed=True)
     assert outcome == (503, ["new"])
 
 
@@ -211,18 +229,21 @@ def test_write_that_is_abandoned_while_it_is_forwarded_spares_a_later_put(write)
 
 
 @pytest.mark.parametrize(("write", "values"), [("put", ["late"]), ("delete", [])])
-def test_half_closed_client_is_served_over_slow_links(write, values):
+@pytest.mark.parametrize(("delay_s", "pause_s"), [(0.1, 0), (0.1, 0.1), (0.7, 0.1), (0.7, 1.1)])
+@pytest.mark.parametrize("is_primary", [False, True])
+def test_half_closed_client_is_served_over_slow_links(write, values, delay_s, pause_s, is_primary):
     async def scenario(node):
         await node.write_elsewhere("PUT", b"<first>")
         client = await node.connect()
-        node.delay(0.1)
+        node.delay(delay_s)
         with closing(client.writer):
             client.writer.write(encode(*WRITES[write]))
+            await asyncio.sleep(pause_s)
             client.writer.write_eof()
             assert (await client.hear()).status == 204
         return await node.final_values()
 
-    assert run(scenario) == values
+    assert run(scenario, is_primary=is_primary) == values
 
 
 def test_abandoned_touch_does_not_expire_a_later_put():
@@ -242,26 +263,31 @@ REMOVED_RULES = {
         ["late"],
     ),
     "dynamo.node.requests.writes.version_generator.require_no_conditional_write": (
-        lambda _: None,
+        lambda *_: None,
         lambda: values_after_abandoning(
             encode(*WRITES["put"]), FORWARDED_S, "POST", is_primary=False
         ),
         ["late"],
     ),
-    "dynamo.http.server.input_ages.PERIOD_S": (
-        1000,
+    "dynamo.http.server.sender.ReplySender.probe": (
+        lambda _: None,
         lambda: values_after_abandoning(encode(*WRITES["put"]), 0.15, "DELETE", exists=False),
         ["late"],
     ),
-    "dynamo.node.requests.writes.overwriter.require_no_later_write": (
+    "dynamo.node.requests.writes.put.require_no_later_write": (
         lambda *_: None,
-        lambda: values_after_abandoning(encode(*WRITES["put"]), 0, "PUT"),
+        lambda: values_after_abandoning(encode(*WRITES["put"]), 0, "PUT", resets=False),
         ["late"],
     ),
     "dynamo.node.requests.writes.delete.require_no_later_write": (
         lambda *_: None,
-        lambda: values_after_abandoning(encode(*WRITES["delete"]), 0, "PUT"),
+        lambda: values_after_abandoning(encode(*WRITES["delete"]), 0, "PUT", resets=False),
         [],
+    ),
+    "dynamo.node.requests.writes.put.PutRequest.redate": (
+        lambda *_: None,
+        lambda: sorted(values_after_overtaking("put", 2.05, is_primary=False, delay_s=0.7)[1]),
+        ["late", "new"],
     ),
     "dynamo.core.objects.late_writes.OVERTAKEN_MS_MIN": (
         60_000,
@@ -274,7 +300,7 @@ REMOVED_RULES = {
 
 
 @pytest.mark.parametrize("name", REMOVED_RULES)
-def test_later_write_is_lost_without_each_rule(monkeypatch, name):
+def test_outcome_is_wrong_without_each_rule(monkeypatch, name):
     replacement, find_values, values = REMOVED_RULES[name]
     monkeypatch.setattr(name, replacement)
     assert find_values() == values

@@ -10,6 +10,7 @@ may exit without reading them. It counts as a half-close (`api/fairness/delayed_
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
@@ -37,7 +38,6 @@ from dynamo.features.redis.server.commands.command import (
 )
 from dynamo.features.redis.server.input_memory import InputMemory
 from dynamo.features.redis.server.session import RedisSession
-from dynamo.http.server.input_ages import InputAges, InputPeriod
 from dynamo.net.writer import PIECE_BYTES, PacedWriter
 
 log = logging.getLogger(__name__)
@@ -55,6 +55,7 @@ Closing a socket that has unread input resets it, and the client could lose that
 SHUTDOWN_GRACE_S = 1.0
 """How long a stopping node lets a client finish a pipeline, a transaction or its handshake."""
 
+_EXIT_S_MAX: Final = 0.1  # a client that closes its connection later has waited, and given up
 _TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
 _NO_ROOM: Final = b"-TRYAGAIN the command had no effect: too much input waits at this node\r\n"
 _BROKEN: Final = b"-ERR outcome unknown: internal error\r\n"
@@ -67,7 +68,6 @@ class ConnectionRegistry(Protocol):
     """
 
     tasks: set[asyncio.Task[None]]
-    input_ages: InputAges
     is_draining: bool
     is_stopped: bool
 
@@ -103,7 +103,7 @@ class RedisConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._counted_bytes = 0  # buffered input that is charged to the node-wide limit
         self._pipelined_s: float | None = None  # since when input waits behind a running command
-        self._last_input: InputPeriod | None = None  # of the last input that had to wait
+        self._last_input_s = -math.inf  # when the last input arrived that had to wait
         self._is_idle = False  # the task waits for the next command, and for nothing else
         self._has_key_request = self._is_wake_due = self._is_broken = False
         self._is_paused = self._has_ended = self._is_over_limit = False
@@ -162,8 +162,7 @@ class RedisConnection(asyncio.Protocol):
                     return
             if self._has_key_request and self._pipelined_s is None and session.has_input:
                 self._pipelined_s = self._loop.time()
-            ages = self._clients.input_ages
-            self._last_input = ages.current or ages.begin_period()
+            self._last_input_s = self._loop.time()
             self._wake()
 
     def _on_done(self, _key_request: object) -> None:
@@ -218,7 +217,7 @@ class RedisConnection(asyncio.Protocol):
         self._wake()
 
     def _has_just_received_input(self) -> bool:
-        is_recent = self._last_input is not None and not self._last_input.is_old
+        is_recent = self._loop.time() - self._last_input_s < _EXIT_S_MAX
         return is_recent and not self._freezes.has_just_stalled()
 
     def pause_writing(self) -> None:

@@ -10,16 +10,16 @@ from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any, Final, cast
 
-from dynamo.core.encoding.codec import with_policy, write_and_expiry_times
-from dynamo.core.objects.late_writes import require_no_later_write
-from dynamo.core.objects.overwrites import competes_by_time, quorum_of_competing_overwrite
+from dynamo.core.conditional_order import with_region
+from dynamo.core.encoding.codec import with_policy
+from dynamo.core.objects.late_writes import DATE_VALID_S
+from dynamo.core.objects.overwrites import quorum_of_competing_overwrite
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, majority
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.batcher import Batcher
-from dynamo.node.requests.key_request import AnyKeyRequest, ClockRead, make_extra_read
-from dynamo.node.requests.phases import ENDED
+from dynamo.node.requests.key_request import AnyKeyRequest, ClockRead
 from dynamo.node.requests.writes.put import PutRequest
 
 _FOUND: Final = attrgetter("found")
@@ -58,40 +58,24 @@ class Overwriter:
         self._begin(reading)
 
     def _begin_put(self, put: PutRequest[Any], reading: AnyKeyRequest) -> None:
-        on_done = put.on_done
-        if on_done is None:  # it was cancelled
+        if put.on_done is None:  # it was cancelled
             return
-        began_s = put.began_s if reading.needs_values else reading.began_s
-        put.read_ended_s = self._stopwatch_s()
+        read_s = self._stopwatch_s() - reading.began_s
         try:
-            if not put.is_wanted_after_read(put, put.read_ended_s - began_s):
-                if not reading.needs_values:
-                    self._read_values(put, reading)
-                    return
-                require_no_later_write(
-                    reading.result(), write_and_expiry_times(put.change.value)[0]
-                )
-        except DynamoError as error:
-            put.error = error.with_traceback(None)
-            put.phase = ENDED
-            put.on_done = None
-            on_done(put)
-            return
-        found = reading.state.context() if reading.needs_values else reading.make_result(reading)
+            is_wanted = put.is_wanted_after_read(put, read_s)
+        except DynamoError:  # the put's task raises it again
+            is_wanted = False
+        put.needs_confirmation = put.probes_coordinator = not is_wanted  # no batch may send it
+        if is_wanted and read_s > DATE_VALID_S:
+            put.redate(read_s)
+        found = reading.make_result(reading)
         if put.session is not None:
             found = put.session.context_with_session_dots(put.encoded, found)
         put.change.context = found
         self.settle(put, reading.majority_votes)
         put.start_function = self._begin
         self._begin(put)
-        put.began_s = began_s  # its latency and its grace period include the read
-
-    def _read_values(self, put: PutRequest[Any], clocks: AnyKeyRequest) -> None:
-        """Read the key again for a put whose client may have left, since clocks show no times."""
-        reading = make_extra_read(clocks, clocks.read, put.deadline_s)
-        reading.conflicts = Conflicts.CAUSAL
-        put.began_s = clocks.began_s
-        reading.begin(partial(self._begin_put, put))
+        put.began_s = reading.began_s  # its latency and its grace period include the read
 
     def settle(self, put: PutRequest[Any], primaries: int) -> None:
         """Apply the rule to an overwrite, given the `majority_votes` of its read.
@@ -107,12 +91,15 @@ class Overwriter:
             if count is None or n not in (count.n, count.former):
                 n = properties.n_val
         replicas = min(n, len(view.ring.nodes))
-        is_shared = put.encoded.startswith(view.regions.region_config.prefixes)
-        if competes_by_time(primaries, replicas, is_shared=is_shared):
-            put.write = quorum_of_competing_overwrite(put.write, replicas)
-        else:
+        regions = view.regions.region_config
+        # In a shared bucket, only the first primary knows the latest conditional write.
+        put.needs_first_primary = is_shared = put.encoded.startswith(regions.prefixes)
+        if primaries < majority(replicas):
             put.change.value = with_policy(put.change.value, Conflicts.SIBLINGS)
-            put.needs_first_primary = is_shared
+            return
+        put.write = quorum_of_competing_overwrite(put.write, replicas)
+        if is_shared:
+            put.change.value = with_region(put.change.value, regions.me)
 
 
 @lru_cache(maxsize=128)

@@ -77,14 +77,6 @@ def classify(write, site):
         sides = {node in nodes for node in write.nodes}
         if (fault.is_partition or is_region_cut) and is_within(write, fault) and len(sides) == 1:
             write.side = (fault.began_s, sides.pop())
-    write.may_bypass = bool(site.regions) and any(
-        step.began_s <= write.ended_s and write.began_s <= step.ended_s
-        for fault in site.faults
-        if fault.name in (slowdown.name for slowdown in SLOWDOWNS)
-        for step in fault.steps
-    )
-    skews_ms = {machine.skew_ms for machine in site.world.machines.values()}
-    write.may_seem_late = bool(site.regions) and len(skews_ms) > 1
     # An overwrite that a fault interrupts may compete by time, although few primaries have it.
     is_complete = write.is_acknowledged and not meets_onset
     write.spread_s = write.ended_s if is_complete else write.settled_s

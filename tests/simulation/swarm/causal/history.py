@@ -6,14 +6,11 @@ times of the faults.
 lost        An acknowledged value is present, unless a write that may replace it is accounted for.
 returned    A value is absent once an acknowledged write must have replaced it, or it has expired.
 conflict    A key that was only overwritten, and never far from its primaries, has one version.
-            In a shared bucket, concurrent overwrites are exempt while nodes or links are slow,
-            or if their nodes' clocks differ.
 invented    A read returns only values of writes that may have taken effect.
 """
 
 import math
 from dataclasses import dataclass, field
-from itertools import permutations
 
 from tests.simulation.support.checks import Outcome, Violation
 
@@ -70,8 +67,6 @@ class Write(Request):
     Attributes:
         seen: the values that its context or ETag stands for; None for an overwrite.
         expires: its TTL ends before the key is checked.
-        may_bypass: its bucket is shared, and the key's first primary may have been a straggler.
-        may_seem_late: its bucket is shared, and the nodes' clocks differ.
         side: a partition that lasted throughout, and the side of it that the write was sent to.
         spread_s: from then on, every read of most primaries in its region finds it.
         settled_s: from then on, every replica has it.
@@ -82,8 +77,6 @@ class Write(Request):
     is_conditional: bool = False
     has_session: bool = False
     expires: bool = False
-    may_bypass: bool = False
-    may_seem_late: bool = False
     side: tuple[float, bool] | None = None
     spread_s: float = math.inf
     settled_s: float = math.inf
@@ -162,13 +155,7 @@ class KeyHistory:
         only_overwrites = all(
             write.seen is None and write.is_calm and not write.is_conditional for write in writes
         )
-        may_be_unordered = any(
-            one.may_bypass or (one.may_seem_late and one.nodes != other.nodes)
-            for one, other in permutations(writes, 2)
-            if one.began_s <= other.spread_s and other.began_s <= one.spread_s
-        )
-        is_in_one_region = len({write.region for write in writes}) == 1
-        if only_overwrites and is_in_one_region and not may_be_unordered:
+        if only_overwrites and len({write.region for write in writes}) == 1:
             for read in [*self.reads, final]:
                 if read.has_conflict:
                     yield f"only overwrites preceded {read}"

@@ -30,11 +30,13 @@ HEALTHY = plan_of(USUAL.using(keys=20), nodes=3)
 SLOW_LINKS = plan_of(USUAL.using(quorums=("", "w=1&dw=1")), FAULTS["slow_links"])
 PARTITION = plan_of(USUAL.using(keys=40), FAULTS["split"])
 REGIONS = plan_of(USUAL.using(keys=20), FAULTS["region_cut"], nodes=3, configurations=(Regions,))
+SLOW_REGIONS = plan_of(USUAL.using(keys=40), FAULTS["stalls"], nodes=3, configurations=(Regions,))
 
 PLANS = {
     "slow links": SLOW_LINKS,
     "partition": PARTITION,
     "regions": REGIONS,
+    "stalls in a region": SLOW_REGIONS,
     "upgrade and join": plan_of(
         USUAL.using(keys=30),
         Round((FAULTS["kill"],), (Upgrade,)),
@@ -51,6 +53,7 @@ DETECTIONS = [
     (bugs.overwrite_ignores_its_read, SLOW_LINKS, "overwrite", "lost"),
     (bugs.overwrites_never_compete, HEALTHY, "overwrite", "conflict"),
     (bugs.overwrite_competes_in_shared_bucket, REGIONS, "overwrite", "lost"),
+    (bugs.overwrite_does_not_compete_within_its_region, SLOW_REGIONS, "overwrite", "conflict"),
     (bugs.put_without_majority_competes_by_time, PARTITION, "overwrite", "lost"),
     (bugs.delete_without_majority_competes_by_time, PARTITION, "overwrite delete", "lost"),
 ]

@@ -3,6 +3,7 @@
 import pytest
 
 from dynamo.api.fairness.scheduler import FairScheduler
+from dynamo.http.server.connection import HttpConnection
 from tests.planted.replacing import replaced
 from tests.search import SEARCH
 from tests.simulation.swarm.engine.plan import plan_of
@@ -96,7 +97,8 @@ def test_missing_safeguard_is_detected(monkeypatch, name):
     method, constant, plan, rule = MISSING_SAFEGUARDS[name]
     monkeypatch.setattr(method, lambda *_, **__: constant)
     if name == "disconnect":  # a second safeguard would stop the same writes
-        monkeypatch.setattr(f"{WAIT}.record_late_close", lambda _: None)
+        for name in ("_probe_client", "_on_close_after_stall"):
+            monkeypatch.setattr(HttpConnection, name, lambda _: None)
     assert is_detected(plan, rule)
 
 

@@ -120,5 +120,5 @@ async def abandon_overwrite_at_a_frozen_coordinator(world):
 def test_overwrite_that_waited_at_a_frozen_coordinator_supersedes_no_update():
     options = replace(OPTIONS, nodes=4)
     assert "update" in in_world(1, options, abandon_overwrite_at_a_frozen_coordinator)
-    with bugs.slowly_forwarded_overwrite_is_not_marked():
+    with bugs.slowly_forwarded_overwrite_is_not_returned():
         assert in_world(1, options, abandon_overwrite_at_a_frozen_coordinator) == {"overwrite"}

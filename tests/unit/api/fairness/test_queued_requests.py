@@ -480,8 +480,9 @@ async def test_late_write_is_rejected_behind_a_slow_http_request():
         await asyncio.sleep(1.5)
         node.client.writer.write_eof()
         node.writes.let_go.set()
-        response = await node.client.hear()  # the first write had started, and was cancelled
-        assert (response.status, response.headers["x-dynamo-definite"]) == (503, "false")
+        assert (await node.client.hear()).status == 204  # the first write had started
+        response = await node.client.hear()
+        assert (response.status, response.headers["x-dynamo-definite"]) == (503, "true")
         assert await node.client.reader.read() == b""
     assert len(node.writes.keys) == 1
 

@@ -4,7 +4,12 @@ import random
 
 import pytest
 
-from dynamo.core.conditional_order import OVERWRITE_WINDOW_MS, cut_off_entry, term_entry
+from dynamo.core.conditional_order import (
+    OVERWRITE_WINDOW_MS,
+    cut_off_entry,
+    term_entry,
+    with_region,
+)
 from dynamo.core.dumps.restoring import reissued, restore_key
 from dynamo.core.encoding.codec import (
     NO_PROVENANCE,
@@ -145,3 +150,18 @@ def test_provenance_changes_no_other_part_of_a_value(alias, expires_at_ms, compr
     assert index_entries(encode_siblings(Siblings({A: (1, (encoded,))}))) == [(b"a_bin", b"b")]
     assert provenance_of(with_write_and_expiry_times(encoded, 1, 2)) == provenance
     assert with_provenance(encoded, NO_PROVENANCE) == plain
+
+
+def regional(actor, at_ms, region_id, **fields):
+    [(_, value)] = written(actor, at_ms, Conflicts.LATEST, **fields).dots()
+    return EMPTY.write(actor, with_region(value, region_id), {}, 0)
+
+
+@pytest.mark.parametrize("deleted", [False, True])
+@pytest.mark.parametrize(("at_ms", "winner"), [(99, A), (100, B), (101, B)])
+def test_overwrites_compete_only_within_their_region(at_ms, winner, deleted):
+    east, west = "ea" * 16, "3e" * 16
+    state = regional(A, 100, east).merge(regional(B, at_ms, east, deleted=deleted))
+    assert shown(state) == [winner]
+    assert shown(state.merge(regional(C, 50, west))) == [winner, C]
+    assert shown(state.merge(written(C, 50, Conflicts.SIBLINGS))) == [winner, C]

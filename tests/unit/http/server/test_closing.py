@@ -5,8 +5,9 @@ import asyncio
 import pytest
 
 from dynamo.http.server import connection
+from dynamo.node.requests.key_request import WriteRequest
 from tests.support.http_client import connected, serving, serving_client
-from tests.unit.http.nodes import HeldReads, running, until
+from tests.unit.http.nodes import HeldKeyRequests, HeldReads, running, until
 
 K = "/buckets/b/keys/k"
 GET = f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode()
@@ -46,6 +47,22 @@ async def test_half_closed_request_is_cancelled_at_deadline(node, client, monkey
     client.writer.write_eof()
     await until(lambda: reads.cancelled)
     assert await client.reader.read() == b""
+
+
+@pytest.mark.parametrize("is_half_close", [True, False])
+async def test_only_a_full_close_cancels_a_running_write(node, client, is_half_close):
+    held = HeldKeyRequests(node, lambda request: isinstance(request, WriteRequest))
+    client.writer.write(PUT)
+    await until(lambda: held.keys)
+    await asyncio.sleep(0.1)
+    if is_half_close:
+        client.writer.write_eof()
+        assert await client.reader.readexactly(4) == b"HTTP"
+        held.let_go.set()
+        assert (await client.reader.read()).startswith(b"/1.1 204 ")
+    else:
+        client.writer.close()
+        await until(lambda: held.cancelled)
 
 
 async def test_overloaded_node_cancels_half_closed_request():

@@ -1,5 +1,6 @@
 """Consecutive plain SETs share a transaction, and otherwise behave like separate commands."""
 
+import asyncio
 import random
 
 import pytest
@@ -95,6 +96,7 @@ async def test_abandoned_run_does_not_overwrite_a_newer_value():
         held = HeldKeyRequests(at.node, lambda request: request.key.key == b"0")
         leaving.send(*sets(2 * KEYS_MIN, "old"), ("SET", "k", "old"))
         await until(lambda: held.keys)
+        await asyncio.sleep(0.3)  # commands directly before a close are not abandoned
         leaving.writer.close()
         assert await at.client.ask("SET", "k", "new") == "OK"
         held.let_go.set()
