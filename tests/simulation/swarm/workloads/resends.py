@@ -50,7 +50,7 @@ class _Resends(Workload):
 
     def send(self, request, key):
         method, path, body, headers = request
-        needs = Needs.MAJORITY if "If-None-Match" in headers else None
+        needs = Needs.MAJORITY if "If-None-Match" in headers or "/touch" in path else None
         return self.http(method, path, body, keys=[key], headers=headers, needs=needs)
 
 
