@@ -1,6 +1,7 @@
 """The resent copy of a write has no second effect, and never looks like a lost race."""
 
 import asyncio
+from dataclasses import replace
 from itertools import count
 
 import pytest
@@ -13,6 +14,7 @@ from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Keep, Value
 from dynamo.core.versioning.conditions import ONLY_CREATES, Condition
@@ -22,6 +24,7 @@ from dynamo.settings.schema import ClusterConfig
 from tests.planted import request_bugs
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.one_object import bodies, read, remove, write
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
 
@@ -74,8 +77,8 @@ def put(world, context=None, condition=None, *, keep=None, has_session=False, nu
     return Request(world, call, number)
 
 
-def increment(world):
-    terms = COUNTER, Update((AddInteger(Kind.COUNTER, 1),)), RequestOptions(), RequestScope(5.0)
+def increment(world, key=COUNTER):
+    terms = key, Update((AddInteger(Kind.COUNTER, 1),)), RequestOptions(), RequestScope(5.0)
     return Request(world, lambda api, one: api.datatypes.apply_operations(*terms, attempt=one))
 
 
@@ -301,3 +304,22 @@ def test_writes_succeed_without_their_witnesses(fault, missing):
         assert set(await asyncio.gather(*(one.send(node) for one in requests))) == {None}
 
     run(steps, COUNTER)
+
+
+def test_copies_have_no_effect_after_new_nodes_have_replaced_their_witnesses():
+    keys = [COUNTER._replace(key=b"%d" % number) for number in range(20)]
+
+    async def scenario(world):
+        await world.start_all()
+        joining = [world.add_machine(join="ask") for _ in range(4)]
+        await asyncio.gather(*map(world.start, joining))
+        await asyncio.sleep(2)
+        requests = [increment(world, key) for key in keys]
+        assert {await request.send("n1") for request in requests} == {None}
+        await change_membership(world, MembershipChanges(join=joining))
+        await world.wait_until_healthy()
+        assert any(len({*primaries(world.node("n1"), key)} & {*joining}) > 1 for key in keys)
+        assert await increment(world).send("n1") is None
+        return {await request.send("n2") for request in requests}
+
+    assert in_world(1, replace(OPTIONS, nodes=3), scenario) == {OutcomeUnknown}

@@ -8,7 +8,9 @@ key, which remember claims in memory.
    Without such a majority, a first attempt then counts as a copy. A retry must outlive a restart.
 3. Otherwise it starts unless a witness or a stand-in has an earlier claim, so the cluster stays
    writable. Only a partition between two copies can therefore let both start.
-4. A write that has had no effect releases its claim.
+4. If the placement has changed since the idempotency key was made, the witnesses may be new. Any
+   node could then have the earlier claim, so all are asked.
+5. A write that has had no effect releases its claim.
 """
 
 from collections import Counter
@@ -48,7 +50,8 @@ class WriteClaims(Part):
         self._senders = senders
         self._newer: dict[int, NodeId] = {}
         self._older: dict[int, NodeId] = {}
-        self._newer_since_s = self._older_since_s = ctx.stopwatch_s()
+        self._newer_since_s = self._older_since_s = self._placed_s = ctx.stopwatch_s()
+        view.on_placement.append(self._on_placement)
 
     def handlers(self) -> Handlers:
         return {ClaimWrite: self._on_claim, ReleaseClaim: self._on_release}
@@ -78,14 +81,21 @@ class WriteClaims(Part):
             return answers
 
         reachable = self._view.reachable
-        answers = await ask([node for node in preference.primaries if node in reachable], needed)
-        if answers[Witnessed.NEW] < needed:
-            if answers[Witnessed.TAKEN] or (answers[Witnessed.UNSURE] and attempt.number == 1):
-                return None
-            stand_ins = [node for node in preference.stand_ins if node in reachable]
-            if (await ask(stand_ins[:WITNESS_COUNT], WITNESS_COUNT))[Witnessed.TAKEN]:
+        witnesses = [node for node in preference.primaries if node in reachable]
+        may_have_moved = self._is_made_before(request, self._placed_s)
+        answers = await ask(witnesses, len(witnesses) if may_have_moved else needed)
+        has_majority = answers[Witnessed.NEW] >= needed
+        if not has_majority and answers[Witnessed.UNSURE] and attempt.number == 1:
+            return None
+        if may_have_moved or not has_majority:
+            others = [node for node in preference.stand_ins if node in reachable]
+            others = others if may_have_moved else others[:WITNESS_COUNT]
+            if answers[Witnessed.TAKEN] or (await ask(others, len(others)))[Witnessed.TAKEN]:
                 return None
         return partial(self._release, name, asked)
+
+    def _on_placement(self) -> None:
+        self._placed_s = self._ctx.stopwatch_s()
 
     def _release(self, name: int, witnesses: Sequence[NodeId]) -> None:
         requests = [(node, ReleaseClaim(name)) for node in witnesses]
@@ -103,11 +113,14 @@ class WriteClaims(Part):
         self._newer[claim.name] = incoming.node
 
     def _may_have_forgotten(self, claim: ClaimWrite) -> bool:
+        return self._is_made_before(claim, self._older_since_s)
+
+    def _is_made_before(self, claim: ClaimWrite, moment_s: float) -> bool:
         """Compares durations, because the cluster time may have been corrected meanwhile."""
         placement = self._view.ring.placement
         made_ms = max(claim.time_ms, placement.born_ms if placement else 0)
-        remembered_s = self._ctx.stopwatch_s() - self._older_since_s
-        return self._cluster_ms() - made_ms - 1 > 1000 * remembered_s  # both times are rounded down
+        elapsed_s = self._ctx.stopwatch_s() - moment_s
+        return self._cluster_ms() - made_ms - 1 > 1000 * elapsed_s  # both times are rounded down
 
     def _on_release(self, release: ReleaseClaim, incoming: IncomingCall) -> None:
         for claims in self._newer, self._older:
