@@ -211,8 +211,13 @@ class StragglerDetector:
         requests: Mapping[NodeId, Request[R]],
         timeout_s: float,
         is_enough: Callable[[NodeId, R | DynamoError], bool] = lambda _node, _reply: False,
+        *,
+        first_reply_s: float = 0.0,
     ) -> dict[NodeId, R | DynamoError]:
-        """Like `call_all`, but return once only stragglers are left, or `is_enough` is true."""
+        """Like `call_all`, but return once only stragglers are left, or `is_enough` is true.
+
+        While no node has answered, even stragglers are awaited for `first_reply_s`.
+        """
         replies: dict[NodeId, R | DynamoError] = {}
         done = self._ctx.loop.create_future()
         sent_s = self._ctx.stopwatch_s()
@@ -228,6 +233,10 @@ class StragglerDetector:
 
         def check() -> bool:
             self.watcher.wake_on(done)
+            has_answer = not all(isinstance(reply, DynamoError) for reply in replies.values())
+            if not has_answer and self._ctx.stopwatch_s() + TIMER_SLACK_S < sent_s + first_reply_s:
+                self.watcher.wake_at(sent_s + first_reply_s)
+                return not done.done()
             # Two witnesses, because this node alone does not show that the network is working.
             if not done.done() and self.find(awaited, 2).stragglers == awaited.keys():
                 done.set_result(None)

@@ -323,3 +323,16 @@ def test_copies_have_no_effect_after_new_nodes_have_replaced_their_witnesses():
         return {await request.send("n2") for request in requests}
 
     assert in_world(1, replace(OPTIONS, nodes=3), scenario) == {OutcomeUnknown}
+
+
+def test_copy_has_no_effect_at_a_node_with_slow_links_to_all_witnesses():
+    async def steps(world, *owners):
+        await asyncio.sleep(1)
+        request = increment(world)
+        assert await request.send(owners[0]) is None
+        node = min(set(world.names).difference(owners))
+        for owner in owners:
+            world.network.link(node, owner).base_s = 0.4
+        return await request.send(node)
+
+    assert run(steps, COUNTER) is OutcomeUnknown

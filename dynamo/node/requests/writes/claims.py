@@ -67,7 +67,7 @@ class WriteClaims(Part):
         timeout_s = min(timeout_s / 2, self._ctx.config.replica_timeout_s)
         asked: list[NodeId] = []
 
-        async def ask(nodes: Sequence[NodeId], enough: int) -> Counter[Witnessed]:
+        async def ask(nodes: list[NodeId], enough: int, wait_s: float = 0.0) -> Counter[Witnessed]:
             answers = Counter[Witnessed]()
 
             def is_decided(_node: NodeId, answer: ClaimAnswer | DynamoError) -> bool:
@@ -76,14 +76,17 @@ class WriteClaims(Part):
                 return max(answers[Witnessed.NEW], answers[Witnessed.TAKEN]) >= enough
 
             asked.extend(nodes)
-            requests = dict.fromkeys(nodes, request)
-            await self._senders.stragglers.call_responsive(requests, timeout_s, is_decided)
+            stragglers = self._senders.stragglers
+            await stragglers.call_responsive(
+                dict.fromkeys(nodes, request), timeout_s, is_decided, first_reply_s=wait_s
+            )
             return answers
 
         reachable = self._view.reachable
         witnesses = [node for node in preference.primaries if node in reachable]
         may_have_moved = self._is_made_before(request, self._placed_s)
-        answers = await ask(witnesses, len(witnesses) if may_have_moved else needed)
+        enough = len(witnesses) if may_have_moved else needed
+        answers = await ask(witnesses, enough, self._senders.stragglers.grace_s)
         has_majority = answers[Witnessed.NEW] >= needed
         if not has_majority and answers[Witnessed.UNSURE] and attempt.number == 1:
             return None
