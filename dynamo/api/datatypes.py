@@ -176,12 +176,12 @@ class DatatypeService:
             OutcomeUnknown: a copy of this attempt may have been applied already.
         """
         node = self._node
+        properties = self._properties(key.bucket_type, key.bucket)
         if attempt is not None:
             apply = partial(
                 self.apply_operations, key, update, options, return_content=return_content
             )
-            return await write_once(node, key, attempt, scope, apply)
-        properties = self._properties(key.bucket_type, key.bucket)
+            return await write_once(node, key, attempt, scope, apply, read=properties.read_quorum())
         at_ms = expires_at_ms(node, properties, options)
         operations = update.operations
         if return_content:

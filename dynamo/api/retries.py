@@ -8,10 +8,12 @@ from msgspec import Struct
 
 from dynamo.api.buckets import BucketService
 from dynamo.api.client_source import current_client
-from dynamo.api.fairness.waits import require_write_is_wanted_after_read
+from dynamo.api.fairness.waits import is_overwrite_wanted_after_read
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket, Key
+from dynamo.core.objects.late_writes import client_may_have_left, require_no_later_write
+from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.ledger import retry_window_ms
 from dynamo.errors import DynamoError, OutcomeUnknown
@@ -38,10 +40,14 @@ async def write_once(
     scope: RequestScope,
     write: Callable[[RequestScope], Awaitable[_T]],
     find_result: Callable[[RequestScope], Awaitable[_T | None]] | None = None,
+    *,
+    read: ReadQuorum | None,
 ) -> _T:
     """Call `write`, unless another copy of its attempt may have begun. For keys without a ledger.
 
     For a copy, `find_result` may show that the write has been stored. Both get the remaining scope.
+    A slow claim is a delay like any other, so the rules in `core/objects/late_writes.py` apply.
+    They need the key's `read` quorum, which a bulk write lacks.
 
     Raises:
         OutcomeUnknown: the request is a copy, and the result of the first one is not known.
@@ -49,13 +55,14 @@ async def write_once(
     if attempt is None:
         return await write(scope)
     node.coordinator.late_attempts.check_flushes(Bucket(*key[:2]), attempt)
-    began_s = node.ctx.clock_s()
+    began_s, arrived_ms = node.ctx.clock_s(), node.cluster_ms()
+    deadline_s = began_s + scope.timeout_s
     scope = scope.with_grace_started(node.stopwatch_s())
     release = await node.write_claims.claim(
         node.coordinator.encode_key(key), attempt, _CLAIM_SHARE_OF_TIMEOUT * scope.timeout_s
     )
     waited_s = node.ctx.clock_s() - began_s
-    scope = scope.with_timeout(max(scope.timeout_s - waited_s, 0.0))
+    scope = scope.with_timeout(scope.timeout_s - waited_s)
     if release is None:
         with suppress(DynamoError):  # a definite error would deny the first copy's effect
             if find_result is not None and (result := await find_result(scope)) is not None:
@@ -64,9 +71,12 @@ async def write_once(
             "an earlier copy of this request may have been applied; read the data to find out"
         )
     try:
-        if (client := current_client()) is not None:
-            require_write_is_wanted_after_read(client, waited_s)
-        return await write(scope)
+        client = current_client()
+        if client is not None and not is_overwrite_wanted_after_read(client, waited_s):
+            if read is None:
+                raise client_may_have_left()
+            require_no_later_write(await node.coordinator.get(key, read, scope), arrived_ms)
+        return await write(scope.with_timeout(deadline_s - node.ctx.clock_s()))
     except DynamoError as error:
         if error.definite:
             release()
@@ -111,7 +121,9 @@ class RetryService:
         """`write_once` for several keys. `write` gets the remaining time."""
         key = Key(*bucket, attempt.key if attempt else b"")
         scope = RequestScope(timeout_s)
-        return write_once(self._node, key, attempt, scope, lambda left: write(left.timeout_s))
+        return write_once(
+            self._node, key, attempt, scope, lambda left: write(left.timeout_s), read=None
+        )
 
     def was_never_valid(self, attempt: Attempt) -> bool:
         """Whether an idempotency key has been outside the retry window since the cluster began."""

@@ -67,11 +67,8 @@ _UNKNOWN_TYPE_REMEDY = (  # Riak's error does not say whether the type is missin
     "the type does not exist or is not active yet: check `dynamo bucket-type list`, and run `dynamo"
     " bucket-type activate` after `create`"
 )
-_UNKNOWN_KEEP = b"does not support the query parameter keep:"
-_UPGRADE_FOR_KEEP = (
-    "the node runs release 0.14.0, which cannot keep a value's attributes for update; upgrade all"
-    " nodes first, and then the clients"
-)
+_NEW_PARAMETER = b"does not support the query parameter plain_names:"
+_UPGRADE_NODES = "the node runs release 0.15.0; upgrade all nodes first, and then the clients"
 _REMEDIES = {
     401: "provide credentials with DYNAMO_USER and DYNAMO_PASSWORD, or with DYNAMO_LOGIN_FILE",
     403: "an administrator can allow it with `dynamo grant`",
@@ -246,8 +243,8 @@ def _raise_for_status(answer: HttpAnswer, *, read: bool) -> NoReturn:
     if answer.status == 429:
         wait = answer.headers.get("retry-after", "")
         raise RateLimited(body_text(answer), float(wait) if _COUNT.fullmatch(wait) else 1.0)
-    if answer.status == 400 and _UNKNOWN_KEEP in answer.body:
-        raise Refused(400, _UPGRADE_FOR_KEEP)
+    if answer.status == 400 and _NEW_PARAMETER in answer.body:
+        raise Refused(400, _UPGRADE_NODES)
     if 400 <= answer.status < 500:
         raise with_explanation(Refused(answer.status, body_text(answer)), answer)
     raise BadAnswer(f"unexpected status {answer.status}: {body_text(answer)}", definite=read)

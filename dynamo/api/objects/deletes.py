@@ -144,7 +144,7 @@ class ObjectDeletes(ObjectWrites):
             return TouchResult(result.existed, left_ms=self._ttl_left_ms(at_ms))
         touch = partial(self._coordinator.touch, key, at_ms, read, write, properties.conflicts)
         try:
-            touched = await write_once(self._node, key, attempt, scope, touch)
+            touched = await write_once(self._node, key, attempt, scope, touch, read=read)
         finally:
             if self._gate.kept:
                 self._gate.release_kept()

@@ -97,7 +97,9 @@ class ObjectWrites(ObjectReads):
             return None if own is None else result_from(write, seen.view, own)
 
         start = partial(run, write, properties)
-        return await write_once(self._node, key, attempt, scope, start, find_result)
+        return await write_once(
+            self._node, key, attempt, scope, start, find_result, read=properties.read_quorum()
+        )
 
     def _is_late_retry(self, attempt: Attempt, properties: Properties) -> bool:
         return not properties.consistent and self._coordinator.late_attempts.needs_record(attempt)

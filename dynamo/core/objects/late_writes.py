@@ -45,10 +45,15 @@ def require_no_later_write(found: Siblings, arrived_ms: int) -> None:
         CodecError: a stored value is malformed.
     """
     if any(write_and_expiry_times(value)[0] > arrived_ms for _, value in found.dots()):
-        raise Overloaded(
-            "the key was written again after this request arrived, and its client may have closed"
-            " the connection; send it again, and do not close or half-close before the response"
-        )
+        raise client_may_have_left()
+
+
+def client_may_have_left() -> Overloaded:
+    """The error for a write that could replace a later one, on behalf of an absent client."""
+    return Overloaded(
+        "the key may have been written again after this request arrived, and its client may have"
+        " closed the connection; send it again, and do not close or half-close before the response"
+    )
 
 
 def context_sparing_later_writes(held: Siblings, value: bytes, context: Context) -> Context | None:

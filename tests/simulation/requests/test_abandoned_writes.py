@@ -5,6 +5,7 @@ import json
 import re
 from contextlib import closing
 from itertools import product
+from uuid import UUID
 
 import pytest
 
@@ -28,6 +29,7 @@ SENT_S = 0.35
 """By this time a slow primary has sent the write to its peers, where it has not arrived yet."""
 FORWARDED_S = 0.8
 """By this time a slow node has read the key and forwarded the write, which has not arrived yet."""
+FIRST = "X-Dynamo-Attempt: 1"
 TEXT = "Content-Type: text/plain"
 JSON = "Content-Type: application/json"
 WRITES = {
@@ -65,6 +67,10 @@ class SlowNode:
     def stall(self, duration_s):
         self._world.pause(self._slow)
         self._world.loop.call_later(duration_s, self._world.resume, self._slow)
+
+    def with_idempotency_key(self, method, path, header, body):
+        key = UUID(int=self._world.node(self._slow).cluster_ms() << 80 | 7 << 76 | 2 << 62)
+        return encode(method, path, f"{header}\r\nIdempotency-Key: {key}\r\n{FIRST}", body)
 
     async def connect(self):
         return HttpClient(*await asyncio.open_connection(self._slow, HTTP_PORT))
@@ -244,6 +250,37 @@ def test_half_closed_client_is_served_over_slow_links(write, values, delay_s, pa
         return await node.final_values()
 
     assert run(scenario, is_primary=is_primary) == values
+
+
+@pytest.mark.parametrize("write", WRITES)
+def test_half_closed_write_spares_what_was_written_during_its_claim(write):
+    async def scenario(node):
+        await node.write_elsewhere("PUT", b"<first>")
+        client = await node.connect()
+        node.delay(SLOW_S)
+        with closing(client.writer):
+            client.writer.write(node.with_idempotency_key(*WRITES[write]))
+            await asyncio.sleep(0.05)
+            client.writer.write_eof()
+            node.delay(0.001)
+            await node.write_elsewhere("PUT", b"<new>")
+            return await node.final_values()
+
+    assert run(scenario) == ["new"]
+
+
+@pytest.mark.parametrize("write", ["put", "delete"])
+def test_half_closed_write_is_served_after_a_slow_claim(write):
+    async def scenario(node):
+        await node.write_elsewhere("PUT", b"<first>")
+        client = await node.connect()
+        node.delay(1.2)
+        with closing(client.writer):
+            client.writer.write(node.with_idempotency_key(*WRITES[write]))
+            client.writer.write_eof()
+            return (await client.hear()).status
+
+    assert run(scenario) == 204
 
 
 def test_abandoned_touch_does_not_expire_a_later_put():

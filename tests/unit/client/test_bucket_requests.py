@@ -108,11 +108,11 @@ async def test_update_returns_none_if_value_expires_meanwhile():
     assert len(one.requests) == 3
 
 
-async def test_update_names_the_upgrade_order_to_a_node_without_keep():
-    old = says(400, b"this endpoint does not support the query parameter keep: it accepts only w")
-    async with node(lives("5.000"), old) as one, Client([one.url]) as client:
+async def test_update_names_the_upgrade_order_to_a_node_of_the_previous_release():
+    old = says(400, b"this endpoint does not support the query parameter plain_names: use w")
+    async with node(old) as one, Client([one.url]) as client:
         with pytest.raises(Refused, match="upgrade all nodes first"):
-            await client.bucket("b").update("k", lambda _: b"new")
+            await client.bucket("b", bucket_type="maps").map("k").update({"name": "ann"})
 
 
 WARNED_LISTING = says(

@@ -1,6 +1,6 @@
 // The client's errors, and their conversion from responses.
 
-const UPGRADE_NODES = "the node runs release 0.14.0; upgrade all nodes first, and then the clients";
+const UPGRADE_NODES = "the node runs release 0.15.0; upgrade all nodes first, and then the clients";
 const ADVISED_PARAMETERS =
   /\b(allow_partial|sloppy_quorum|sloppy_condition|node_confirms|as_object|max_results)\b/g;
 const UNSATISFIED = /^\w+-value unsatisfied: \d+\/\d+(\n|$)/;
@@ -92,7 +92,7 @@ export function errorOfResult({ status, definite, explanation, code, error }) {
   let message = error || `HTTP status ${status}`;
   if (UNSATISFIED.test(message)) message = inPlainWords(message, explanation, code);
   else if (explanation && !message.includes(explanation)) message += `\n${explanation}`;
-  if (message.includes("does not support the query parameter keep:")) message = UPGRADE_NODES;
+  if (message.includes("support the query parameter plain_names:")) message = UPGRADE_NODES;
   const toOption = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
   message = message.replace(ADVISED_PARAMETERS, toOption);
   return new DynamoError(code ?? "unavailable", message, { status, definite: Boolean(definite) });
