@@ -26,7 +26,7 @@ from dynamo.client.bucket_requests import LISTING_S, OnReceipt
 from dynamo.client.buckets import BucketClient, KeyName
 from dynamo.client.bulk.writes import Put
 from dynamo.client.client import Client
-from dynamo.client.codecs import DEFAULT_CODEC, Codec, T, UpdateInstruction
+from dynamo.client.codecs import DEFAULT_CODEC, Codec, T
 from dynamo.client.conditions import Expected
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.indexes import Indexes
@@ -36,6 +36,7 @@ from dynamo.client.options import GetOptions, LoadOptions, PutOptions, ReadOptio
 from dynamo.client.paths import Name, Quorum
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.retries import RETRY_S
+from dynamo.client.revisions import Deletion, Write
 from dynamo.client.users import Users
 from dynamo.client.values import Context, Found, Resolver
 from dynamo.client.watches.status import WatchStatus
@@ -280,7 +281,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     def update(
         self,
         key: Name,
-        change: Callable[[T | None], T | Value | bytes | UpdateInstruction | None],
+        change: Callable[[T | None], T | Value | bytes | Write | Deletion | None],
         *,
         conditional: bool = False,
         keep_ttl: bool | None = None,

@@ -35,7 +35,7 @@ _PARAMETERS: Final = (
     *("basic_quorum", "notfound_ok", "ttl_s", "ttl_jitter", "vtag", "member"),
     *("prefix", "term_regex", "max_results", "continuation", "return_terms", "allow_partial"),
     *("returnbody", "returnvalue", "include_context", "reverse", "start", "end", "index", "json"),
-    "keep",
+    *("keep", "group", "plain_names"),
 )
 _COMMON_WORDS: Final = frozenset(
     {
@@ -43,6 +43,7 @@ _COMMON_WORDS: Final = frozenset(
         "context",
         "deadline",
         "end",
+        "group",
         "index",
         "json",
         "keep",

@@ -40,7 +40,7 @@ PROBES = {
     **dict.fromkeys(("timeout", "timeout_s", "keys_max", "quorum", "pagination_sort"), "invalid"),
     **dict.fromkeys(("ttl_jitter", "max_results", "allow_partial", "allow_unknown"), "invalid"),
     **dict.fromkeys(("as_object", "sloppy_condition", "json", "reverse", "index"), "invalid"),
-    "keep": "invalid",
+    **dict.fromkeys(("keep", "group", "plain_names"), "invalid"),
     "start": "z",
     "end": "a",
     "sync_on_write": "all",
@@ -81,8 +81,7 @@ UNOBSERVABLE = {
     ("watchKeys", "prefix"),  # the response does not end: see resources/test_watches.py
     ("watchTypedKeys", "prefix"),
     *((route, bound) for route in ("watchKeys", "watchTypedKeys") for bound in ("start", "end")),
-    ("watchKeys", "json"),
-    ("watchTypedKeys", "json"),
+    *((route, name) for route in ("watchKeys", "watchTypedKeys") for name in ("json", "group")),
 }
 
 
@@ -166,7 +165,7 @@ class Scenario:
         if self._route.name.startswith(("store", "post")) and "Objects" not in self._route.name:
             stored = await self._client.get(response.headers.get("location", path))
             return *outcome, {*stored.headers}, stored.headers.get("link", "").count("riaktag")
-        return outcome
+        return (*outcome, response.body) if self._route.name.startswith("count") else outcome
 
     async def _prepare(self):
         client, route = self._client, self._route

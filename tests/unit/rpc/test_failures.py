@@ -126,4 +126,5 @@ def test_failure_codes_are_stable() -> None:
         ("ATTEMPT_REJECTED", 17),
         ("KEY_REUSED", 18),
         ("OVERTAKEN", 19),
+        ("SCRIPT_NEEDS_KEYS", 20),
     ]

@@ -56,9 +56,8 @@ def test_quorum_options_select_the_kind_and_policy_that_the_row_names(text, name
     [mode] = chosen.modes
     assert (mode.name, mode.sloppy, chosen.omissions) == (name, name.startswith("sloppy"), ())
     cluster = settings_of(resolve_with_quorums("cap", chosen).plan_trials(["drop"], 1)[0]).cluster
-    _, everything = initial_properties(cluster.types, cluster.bucket_defaults, None)[
-        mode.bucket_type.encode()
-    ]
+    initial = initial_properties(cluster.types, cluster.bucket_defaults, None)
+    everything = initial[mode.bucket_type.encode()][1]
     created = Properties.from_checked(
         everything, rw_is_set=False, allow_mult_is_set=not mode.untyped
     )

@@ -189,7 +189,8 @@ def strengths(properties):
 
 
 def test_cases_cover_every_property():
-    assert known_property_names().difference(*FAMILIES) == {"active", "claimant"}
+    placing = {"group_separator"}  # `tests/simulation/backup/test_grouped_types.py` covers it
+    assert known_property_names().difference(*FAMILIES, placing) == {"active", "claimant"}
 
 
 @each_seed

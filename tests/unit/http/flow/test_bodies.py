@@ -16,6 +16,7 @@ class Arriving:
 
     derived = HeaderCache(CacheKeyHeaders({}))
     is_whole = False
+    trailers = None
 
     def __init__(self, announced):
         self.content = self
