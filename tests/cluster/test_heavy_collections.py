@@ -49,9 +49,11 @@ GREEDY = {
         hrandfield 1 FIT WITHVALUES; hdel 1 NAMES; hset 1 PAIRS""",
     "set": """smismember 1 NAMES; sscan 1 0 COUNT ALL MATCH *x*y; srandmember 1 -ALL
         srandmember 1 FIT; sunion 1 1 2; sinter 1 2; sdiff 2 1; srem 1 NAMES
+        sunionstore 3 1 2; sinterstore 3 1 2; zunionstore 3 2 1 2; zdiffstore 3 2 1 2
         spop 1 ALL; spop 1 HALF; spop 1 FIT; sadd 1 NAMES""",
     "zset": """zrange 1 0 -1; zrevrange 1 0 FIT; zrangebyscore 1 -inf inf; zrangebylex 1 [0 [9
         zrevrangebyscore 1 inf -inf; zrevrangebylex 1 + -; zlexcount 1 [0 [9; zmscore 1 NAMES
+        zunionstore 3 2 1 2; zinterstore 3 2 1 1; zdiff 2 1 2
         zscan 1 0 COUNT ALL; zrandmember 1 -ALL; zrem 1 NAMES
         zpopmin 1 ALL; zpopmax 1 FIT; zmpop 1 1 MIN COUNT ALL; bzmpop 1 1 1 MAX COUNT ALL
         zremrangebyrank 1 0 8; zremrangebyrank 1 0 15; zremrangebyrank 1 0 HALF
@@ -63,10 +65,12 @@ REPEATED = {
     "set": "srandmember 1 -ALL; smismember 1 NAMES; spop 1 5",
     "zset": "zlexcount 1 [0 [9; zpopmin 1; zremrangebyrank 1 0 4",
 }
-OF_ANY_KIND = "rename 1 3; rename 1 1; memory usage 1; scan 0 TYPE set; keys *; expire 1 9999"
+OF_ANY_KIND = """copy 1 3 REPLACE; rename 1 3; rename 1 1; memory usage 1; scan 0 TYPE set; keys *
+    expire 1 9999"""
 SIZE = {"list": "llen", "hash": "hlen", "set": "scard", "zset": "zcard"}
 ENDS_THE_KEY = {"del", "unlink", "set", "setex", "psetex", "mset", "flushdb", "flushall"}
 ENDS_THE_KEY |= {"expire", "pexpire", "expireat", "pexpireat", "ltrim"}
+ENDS_THE_KEY |= {"zunionstore", "zinterstore", "zdiffstore"}  # they turn a set into a sorted set
 
 
 def lines_of(text):

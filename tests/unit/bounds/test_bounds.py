@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.api import freezes
 from dynamo.core.datatypes import updates
-from dynamo.features.redis.server import connection, output, plans
+from dynamo.features.redis.server import connection, plans
 from dynamo.features.redis.server.commands.catalogue import CommandCatalogue
 from dynamo.features.redis.server.commands.table import COMMANDS
 from dynamo.node import work_budget
@@ -71,7 +71,7 @@ def scaled_settings(monkeypatch, size_bytes):
     fraction = size_bytes / FULL_BYTES
     monkeypatch.setattr(work_budget, "TURN_STEPS", int(work_budget.TURN_STEPS * fraction))
     monkeypatch.setattr(work_budget, "SLICE_STEPS", int(work_budget.SLICE_STEPS * fraction))
-    monkeypatch.setattr(output, "REPLY_STEPS_MAX", int(output.REPLY_STEPS_MAX * fraction))
+    monkeypatch.setattr(plans, "REPLY_STEPS_MAX", int(plans.REPLY_STEPS_MAX * fraction))
     monkeypatch.setattr(updates, "RANKED_MAX", int(updates.RANKED_MAX * fraction))
     return dict.fromkeys(("object_bytes_max", "queued_bytes_max"), int(50 * 2**20 * fraction))
 

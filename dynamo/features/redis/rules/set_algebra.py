@@ -32,6 +32,7 @@ from dynamo.features.redis.rules.replies import Failure, PairsReply, Reply, SetR
 Combination: TypeAlias = Literal["union", "inter", "diff"]
 _Scores: TypeAlias = dict[bytes, float]
 
+_STORED_MEMBER_STEPS: Final = 10  # the `WorkCounter` cost of writing one member
 _NEGATIVE_LIMIT: Final = "ERR LIMIT can't be negative"
 _AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {
     b"SUM": add,
@@ -79,6 +80,7 @@ def store(kind: Kind, combination: Combination) -> Planner:
 
         def run(keys: KeyAccess) -> Reply:
             scores = _combine(caller, keys, request)
+            caller.work_counter.steps += _STORED_MEMBER_STEPS * len(scores)
             keys.apply(destination, Delete())
             if scores and kind is Kind.SET:
                 keys.apply(destination, Add(kind, tuple(scores)))
@@ -105,6 +107,8 @@ def _parse(
         count = _parse_key_count(words, start, kind)
         names = words[start + 1 : start + 1 + count]
         rest = list(words[start + 1 + count :])
+    if kind is Kind.SET:  # a set has no scores to add up, so only SDIFF's first key counts twice
+        names = [names[0], *dict.fromkeys(names[1:])]
     kinds = [kind] if kind is Kind.SET else [Kind.ZSET, Kind.SET]
     request = _Request(combination, kinds, list(map(caller.key, names)), [1.0] * len(names))
     has_weights = combination != "diff" and reply != "count"

@@ -14,9 +14,6 @@ from dynamo.features.redis.rules.replies import Reply, encode
 from dynamo.features.redis.server import plans
 from dynamo.features.redis.server.commands.command import RedisClient
 
-REPLY_STEPS_MAX: Final = 2**22
-"""The CPU limit for one reply, even a whole EXEC's, in `WorkBudget` steps of about 1 us."""
-
 _SMALL_BYTES: Final = 256  # replies up to this size are exempt from the memory limit
 _COPIED_BYTES_PER_STEP: Final = 1024
 
@@ -39,7 +36,7 @@ async def encode_replies(
     published = client.published
     for at, (plan, reply) in enumerate(zip(batch, replies, strict=True)):
         start = len(output)
-        steps_max = work_counter.steps + REPLY_STEPS_MAX
+        steps_max = work_counter.steps + plans.REPLY_STEPS_MAX
         try:
             for pieces in encode(reply, client.protocol):
                 if pieces[0][:1] == b"-":

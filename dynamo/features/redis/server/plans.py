@@ -21,7 +21,9 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.support.error_codes import CLIENT_ERRORS
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.errors import (
+    BadRequest,
     DeadlineExceeded,
     DynamoError,
     NotAtomic,
@@ -48,6 +50,9 @@ from dynamo.features.redis.rules.command import (
 from dynamo.features.redis.rules.replies import NO_ARRAY, Failure, LazyArray, Reply
 from dynamo.features.redis.server.commands.command import TIMEOUT_S, RedisClient
 from dynamo.features.redis.server.failures import error_reply_for
+
+REPLY_STEPS_MAX: Final = 2**22
+"""The CPU limit for computing one reply, even a whole EXEC's, in steps of about 1 us."""
 
 REPLACED_BYTES_MAX: Final = 32 * 2**20
 """A DEL runs key by key if it has large values, and all of them together exceed this size.
@@ -102,6 +107,23 @@ async def run_alone(planner: Planner, client: RedisClient, words: Words) -> Repl
     return reply
 
 
+class _MeteredKeys:
+    """Ends a run of a program that exceeds `REPLY_STEPS_MAX`, since a run cannot be paused."""
+
+    def __init__(self, keys: KeyAccess, work_counter: WorkCounter) -> None:
+        self._keys = keys
+        self._work_counter = work_counter
+        self._steps_max = work_counter.steps + REPLY_STEPS_MAX
+
+    def apply(self, key: Key, operation: Operation) -> Outcome:
+        if self._work_counter.steps > self._steps_max:
+            raise BadRequest(
+                "the command or MULTI had no effect, because it reads or stores too many members;"
+                " send the work in smaller parts"
+            )
+        return self._keys.apply(key, operation)
+
+
 async def _run_program(
     client: RedisClient, plan: CommandPlan, input_bytes: int | None
 ) -> Iterable[Reply]:
@@ -116,7 +138,7 @@ async def _run_program(
         if is_atomic:
             operations.require_transactions(database, _FEATURES[Atomicity.REQUIRED])
         render = await operations.run_program(
-            plan.perform,
+            lambda keys: plan.perform(_MeteredKeys(keys, client.work_counter)),
             plan.steps,
             TIMEOUT_S,
             client.memory,

@@ -1,7 +1,7 @@
 """A small command cannot ask for a reply of any size or cost."""
 
 from dynamo.core.datatypes import updates
-from dynamo.features.redis.server import output
+from dynamo.features.redis.server import plans
 from tests.support.redis_client import front_end
 
 MIB = 2**20
@@ -19,7 +19,7 @@ async def test_repeated_key_counts_toward_reply_size_each_time():
 
 
 async def test_expensive_reply_is_rejected_with_unknown_outcome_after_write(monkeypatch):
-    monkeypatch.setattr(output, "REPLY_STEPS_MAX", 10_000)
+    monkeypatch.setattr(plans, "REPLY_STEPS_MAX", 10_000)
     scans = [("SSCAN", "k", 0, "MATCH", "none")] * 100
     async with front_end() as at:
         await at.client.ask("SADD", "k", *range(1000))
@@ -28,6 +28,18 @@ async def test_expensive_reply_is_rejected_with_unknown_outcome_after_write(monk
         assert read.startswith("UNSUPPORTED the reply is too expensive")
         assert written.startswith("ERR outcome unknown")
         assert [page for _, page in await at.client.pipeline(*scans)] == [[]] * 100
+
+
+async def test_expensive_program_is_rejected_without_effect(monkeypatch):
+    monkeypatch.setattr(plans, "REPLY_STEPS_MAX", 10_000)
+    store = ("SUNIONSTORE", "copy", "k")
+    async with front_end() as at:
+        await at.client.ask("SADD", "k", *range(100))
+        *_, many = await at.client.pipeline(("MULTI",), *[store] * 20, ("EXEC",))
+        assert "too many members" in many
+        assert await at.client.ask("EXISTS", "copy") == 0
+        assert await at.client.pipeline(*[store] * 20) == [100] * 20
+        assert await at.client.ask(*store, *["k"] * 1000) == 100
 
 
 async def test_only_expensive_patterns_are_rejected_for_large_member():

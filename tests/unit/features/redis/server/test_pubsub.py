@@ -10,7 +10,7 @@ from dynamo.errors import BadRequest
 from dynamo.features.redis.api.services import RedisServices
 from dynamo.features.redis.node.pubsub import broker, table
 from dynamo.features.redis.rules import channels
-from dynamo.features.redis.server import mailbox, output
+from dynamo.features.redis.server import mailbox, plans
 from tests.support.redis_client import CLOSED, HeldUpdates, front_end
 from tests.unit.http.nodes import until
 
@@ -80,7 +80,7 @@ async def test_exec_aborted_by_watch_publishes_nothing():
 
 
 async def test_exec_with_failed_reply_reports_unknown_outcome(monkeypatch):
-    monkeypatch.setattr(output, "REPLY_STEPS_MAX", 100)
+    monkeypatch.setattr(plans, "REPLY_STEPS_MAX", 100)
     async with front_end() as at:
         replies = await at.client.pipeline(
             ("MULTI",), ("PUBLISH", "c", "m"), ("COMMAND",), ("EXEC",)
