@@ -251,6 +251,8 @@ def _plain_tags(
         return None
     if header.strip() == "*" or (any_wildcard and header.strip() == "null"):
         return (ANY_TAG,)
+    # A condition is sent to other nodes as UTF-8. This store's ETags are ASCII, so none is changed.
+    header = header.encode("ascii", "backslashreplace").decode()
     listed = _TAG.findall(header) + _BARE_TAG.findall(_TAG.sub(",", header))
     tags = (tag.removesuffix(GZIP_TAG) for marked, tag in listed if weak or not marked)
     return tuple(tag for tag in tags if any_wildcard or tag != ANY_TAG)

@@ -263,3 +263,9 @@ def test_byte_range_is_none_for_empty_body():
 )
 def test_range_is_not_served_on_the_date_of_the_last_write_alone(headers, applies):
     assert bool(applicable_range_header({"Range": "bytes=1-", **headers}, THERE)) == applies
+
+
+def test_etag_that_is_not_utf_8_can_be_sent_to_other_nodes():
+    header = b'"\x87", \xdf'.decode("utf-8", "surrogateescape")
+    condition = parse_condition({"If-Match": header, "If-None-Match": header})
+    assert [tag.isascii() for tag in condition.if_match + condition.if_none_match] == [True] * 4
