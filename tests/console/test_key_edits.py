@@ -4,6 +4,7 @@ import pytest
 from msgspec import Raw
 from playwright.async_api import expect
 
+from dynamo.client.usage_warnings import UsageWarning
 from dynamo.core.bulk.transfers import RedisWrite, RedisWriteBatch
 from dynamo.features.dumps.rules.contents import encode
 
@@ -228,7 +229,8 @@ async def test_merging_redis_database_can_be_edited(tab, client):
     page, url = tab.page, f"{tab.url}/types/redis/buckets/7/redis"
     batch = encode(RedisWriteBatch([(b"text", Raw(encode(RedisWrite(b"old"))))]))
     assert (await page.request.post(url, data=batch)).ok
-    await client.bucket("7", bucket_type="redis").set_properties({"sloppy_quorum": True})
+    with pytest.warns(UsageWarning, match="merging-database"):
+        await client.bucket("7", bucket_type="redis").set_properties({"sloppy_quorum": True})
     await tab.open("keys/redis/7/text")
     await page.get_by_label("New value").fill("new")
     await tab.click("Replace the text…")

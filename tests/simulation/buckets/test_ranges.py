@@ -180,7 +180,7 @@ def compare_with_model(seed, *, has_hints=False):
     limits = [
         (queries, "ROWS_MAX", 3),
         (query_answers, "CANDIDATES_MAX", 2),
-        (query_answers, "_ROWS_BYTES_MAX", 100),
+        (query_answers, "ROWS_BYTES_MAX", 100),
         (ranges, "BYTES_MAX", 2000),
     ]
     with ExitStack() as patches:

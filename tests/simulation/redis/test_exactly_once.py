@@ -95,7 +95,7 @@ def test_continuous_set_commands_do_not_starve_rename():
     async def _(world, *nodes):
         async with repeating(world, "SET k {}"):
             for node in nodes:
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(0.1)  # the SETs that have waited for the last lock resume
                 assert await send(world, node, "RENAME k new") == ["OK"]
 
 

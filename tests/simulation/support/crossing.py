@@ -98,6 +98,7 @@ EXPLAINED = {
         ("independent_keys", "linearizable_reads"),
         "It affects only Redis commands, which `swarm/ordering` runs with both values.",
     ),
+    "group_separator": "It affects only keys that contain it, which the swarm's workloads write.",
     **dict.fromkeys(RIAK_ONLY, "It is stored for Riak's clients, and the store never reads it."),
     **dict.fromkeys(("active", "claimant"), "The store sets it when a bucket type is created."),
     **dict.fromkeys(
