@@ -366,6 +366,34 @@ class ClientImpact(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
         return sum_proportions(period.lost for period in (self.during, self.after) if period)
 
 
+class Latency(msgspec.Struct, frozen=True):
+    """The latency of `requests` successful requests. Percentiles are by nearest rank."""
+
+    median_ms: float
+    p99_ms: float
+    requests: int
+
+
+class ModeLatency(msgspec.Struct, frozen=True):
+    """One mode's latency on all sides, without and during a fault; None if nothing succeeded.
+
+    Attributes:
+        fault: the title of the trials that were measured.
+    """
+
+    fault: str
+    mode: str
+    reads: Latency | None
+    reads_during_fault: Latency | None
+    writes: Latency | None
+    writes_during_fault: Latency | None
+
+    @property
+    def latencies(self) -> tuple[Latency | None, ...]:
+        """The four results, in the order of the table's columns."""
+        return self.reads, self.reads_during_fault, self.writes, self.writes_during_fault
+
+
 class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     """A table for the report, with a `description` of what its numbers show.
 
@@ -415,6 +443,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     impact: tuple[ClientImpact, ...] = ()
     healing: tuple[HealingCurve, ...] = ()
     impact_map: tuple[CapMapPoint, ...] = ()
+    latency: tuple[ModeLatency, ...] = ()
 
     @property
     def checked_predictions(self) -> list[Measurement | Availability]:

@@ -19,6 +19,7 @@ from chaos.faults.links import PAST, CutKind
 from chaos.report.cap_table import make_cap_tables
 from chaos.report.counterexample import find_counterexamples
 from chaos.report.grouping import summarize_rules
+from chaos.report.latency_table import make_latency_tables
 from chaos.report.sentences import describe_findings, describe_outcome
 from chaos.report.tables import TextTable, format_table
 from chaos.report.times import requests_under_load
@@ -79,6 +80,7 @@ def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery 
     """Render the whole page, without charts if `gallery` is None. All untrusted text is escaped."""
     found = judgement.findings
     results = _result_tables(judgement)
+    latency = make_latency_tables(found.latency)
     return (
         make_jinja_environment()
         .get_template("page.html.j2")
@@ -87,6 +89,8 @@ def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery 
             tables=[format_table(*astuple(table), with_samples=True) for table in found.tables],
             results=results,
             open_results=_count_open_tables(results),
+            latency=latency,
+            open_latency=_count_open_tables(latency),
             notes=() if found.cap_whole_fault else judgement.summary.notes,
             meaning=make_headline(judgement),
             counterexamples=find_counterexamples(recording, judgement),

@@ -19,7 +19,9 @@ from chaos.report.cap_table import make_cap_tables
 from chaos.report.counterexample import find_counterexamples
 from chaos.report.grouping import RuleSummary, summarize_rules
 from chaos.report.impact_table import render_impact
+from chaos.report.latency_table import make_latency_tables
 from chaos.report.sentences import describe_findings, describe_outcome
+from chaos.report.tables import TextTable
 from chaos.report.words import (
     NOTHING,
     SIGNS,
@@ -60,7 +62,13 @@ def show_judgement(
     if judgement.is_brief and judgement.verdict is Verdict.PASS and not details:
         summary = judgement.summary
         caveat = [Text(judgement.caveat, style="yellow")] if judgement.caveat else []
-        body = Group(*caveat, Text(summary.conclusion), *render_impact(summary))
+        latency = make_latency_tables(judgement.findings.latency)
+        body = Group(
+            *caveat,
+            Text(summary.conclusion),
+            *render_impact(summary),
+            *map(_render_table, latency),
+        )
         footer = Text(" ").join(_summary_row(judgement.findings))
     else:
         body = Group(*_body(recording, judgement, details=details))
@@ -156,7 +164,9 @@ def _body(
     if summary.tables and (details or not found.cap_whole_fault):
         yield _heading("Results during and after the fault")
         yield from render_impact(summary)
-    yield from _cap_map(judgement)
+    for table in (*make_cap_tables(found.cap_whole_fault), *make_latency_tables(found.latency)):
+        yield _heading(table.title + (" (simulated)" if judgement.simulated else ""))
+        yield _render_table(table)
 
 
 def _availability_details(recording: Recording, found: Findings) -> Iterator[RenderableType]:
@@ -173,14 +183,11 @@ def _availability_details(recording: Recording, found: Findings) -> Iterator[Ren
         yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the HTML report", style="dim")
 
 
-def _cap_map(judgement: RunJudgement) -> Iterator[RenderableType]:
-    for found in make_cap_tables(judgement.findings.cap_whole_fault):
-        yield _heading(found.title + (" (simulated)" if judgement.simulated else ""))
-        table = Table(*found.columns, box=None, pad_edge=False, header_style="dim")
-        for row in found.rows:
-            table.add_row(*map(Text, row))
-        yield table
-        yield Text(found.description, style="dim")
+def _render_table(source: TextTable) -> RenderableType:
+    table = Table(*source.columns, box=None, pad_edge=False, header_style="dim")
+    for row in source.rows:
+        table.add_row(*map(Text, row))
+    return Group(table, Text(source.description, style="dim"))
 
 
 def _heading(text: str) -> RenderableType:

@@ -26,7 +26,8 @@ from tests.planted.bugs import counts_stand_ins_in_strict_mode
 from tests.unit.chaos.report.terminal_output import printed
 
 SCREEN_COLUMNS = 100
-SCREEN_LINES = 24
+SCREEN_LINES = 24 + 7
+"""The five effects fit in 24 lines, and the latency table adds seven."""
 NOTICE_LINES = 2
 """The lines after the result that name the proxy, and what a plain installation leaves out."""
 

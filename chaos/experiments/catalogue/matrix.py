@@ -33,6 +33,7 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.impact import add_conflicts_and_convergence, interval_of
+from chaos.experiments.measurements.latency import measure_latency
 from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, preferred_cut
@@ -305,6 +306,7 @@ class Matrix(Experiment):
             observations=(make_observation("{cap}"), *omissions),
             cap=tuple(detected),
             cap_whole_fault=tuple(whole),
+            latency=tuple(measure_latency(trials, REGISTERS)),
         )
 
 

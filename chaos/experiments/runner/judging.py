@@ -25,6 +25,7 @@ from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.objects import select_by_conflict_mode
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.impact import measure_impact
+from chaos.experiments.measurements.latency import measure_latency
 from chaos.experiments.runner.simulated_run import find_real_requirement
 from chaos.faults.links import PAST, CutKind
 from chaos.report.recovery import measure_recovery
@@ -77,6 +78,7 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
             skipped_rules=tuple(outcome for outcome in rules if outcome.verdict is Verdict.SKIPPED),
             tables=(*findings.tables, *tables),
             impact=impact,
+            latency=findings.latency or tuple(measure_latency(recording.trials)),
         ),
         headline_rules=tuple(outcome.statement for outcome in headlines),
         summary=experiment.adjust_summary(summary, recording),
