@@ -11,7 +11,9 @@ from chaos.errors import SettingError
 from dynamo.core.buckets.property_rules import QUORUM_WORDS, known_property_names
 from dynamo.core.quorums.quorum import quorum_to_replica_count
 
-_SYNONYMS: Final = {"n_val": "n", "sloppy_quorum": "sloppy"}
+SHOWN_NAMES: Final = {"n": "n_val", "sloppy": "sloppy_quorum"}
+"""The bucket property for each of these keys. Files may use either, and messages the property."""
+
 _COUNTS: Final = ("r", "w", "pr", "pw", "dw")
 _DEFAULT_COUNTS: Final = {"r": "quorum", "w": "quorum"}
 _FLAGS: Final = ("sloppy_quorum", "allow_mult", "last_write_wins", "dvv_enabled", "consistent")
@@ -29,7 +31,7 @@ def translate_bucket_names(given: Mapping[str, object], where: str) -> dict[str,
     """
     _check_properties(given, where)
     table = {key: value for key, value in given.items() if key not in BUCKET_NAMES}
-    for name, own_name in _SYNONYMS.items():
+    for own_name, name in SHOWN_NAMES.items():
         if name in given and own_name in given:
             raise SettingError(f"{where}{name} and {own_name} are the same setting; remove one")
         if name in given:
@@ -53,7 +55,7 @@ def translate_bucket_names(given: Mapping[str, object], where: str) -> dict[str,
     dw = counts.pop("dw", 0)
     if type(dw) is not int or not 0 <= dw <= max(n, 0):
         raise SettingError(
-            f'{where}dw must be between 0 and n ({n}), "one", "quorum" or "all", got {dw!r:.40}'
+            f'{where}dw must be between 0 and n_val ({n}), "one", "quorum" or "all", got {dw!r:.40}'
         )
     # Replicas acknowledge only durable writes, so the higher of the two applies.
     if isinstance(w := counts.get("w"), int) and 0 < w < dw:

@@ -139,7 +139,7 @@ def _parse_quorum(text: str) -> Properties:
     found = _QUORUM.fullmatch(text.lower())
     if found is None:
         raise SettingError(
-            f"{where}: expected N/R/W and any options, such as 3/2/2, 3/one/all or 3/2/2/strict,lww"
+            f"{where}: expected N/R/W and any options, such as 3/2/2, 3/one/all or 3/2/2,strict,lww"
         )
     n = int(found[1])
     if not 1 <= n <= len(NODES):

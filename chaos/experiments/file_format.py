@@ -19,7 +19,7 @@ from chaos.checkers.recordings.modes import (
     N,
 )
 from chaos.errors import SettingError
-from chaos.experiments.bucket_names import BUCKET_NAMES, translate_bucket_names
+from chaos.experiments.bucket_names import BUCKET_NAMES, SHOWN_NAMES, translate_bucket_names
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
 from chaos.faults.switches import SWITCHES, ScheduledSwitches
@@ -355,14 +355,14 @@ def _mistake_in(quorum: Quorum, file: ExperimentFile, nodes: int) -> str:
     loads = file.loads_of(quorum)
     conflicts = f'with conflicts = "{quorum.conflicts}"'
     if quorum.n > nodes:
-        return f"n is {quorum.n}, but there are only {nodes} nodes"
+        return f"n_val is {quorum.n}, but there are only {nodes} nodes"
     if quorum.conflicts not in _PLAIN_OBJECTS and quorum.n != N:
-        return f"{conflicts}, n must be {N}"
+        return f"{conflicts}, n_val must be {N}"
     if quorum.conflicts != "siblings" and quorum.token:
         return f"{conflicts}, token must be false"
     for name in ("r", "w", "pr", "pw"):
         if getattr(quorum, name) > quorum.n:
-            return f"{name} must not exceed n ({quorum.n}), got {getattr(quorum, name)}"
+            return f"{name} must not exceed n_val ({quorum.n}), got {getattr(quorum, name)}"
     for name, (least, most) in quorum.expect.ranges().items():
         if least > most:
             return f"{name}_min must not exceed {name}_max"
@@ -390,13 +390,16 @@ def _mistake_in_load(load: Load, quorum: Quorum) -> str:
         half = majority(quorum.n)
         if quorum.mode != replace(CONSISTENT, n=quorum.n, r=half, w=half):
             return (
-                f"a consistent bucket requires r = {half}, w = {half} and sloppy = false, without"
-                " pr or pw"
+                f"a consistent bucket requires r = {half}, w = {half} and sloppy_quorum = false,"
+                " without pr or pw"
             )
     # These requests cannot specify a quorum, so they use their bucket type's.
     has_own_quorum = quorum.conflicts != "redis" and not load.workload.endswith("lists")
     if not has_own_quorum and replace(quorum.mode, conflicts=Conflicts.SIBLINGS) != STRICT:
-        return f"{name} requires r = 2, w = 2 and sloppy = false, without n, pr, pw or token"
+        return (
+            f"{name} requires r = 2, w = 2 and sloppy_quorum = false, without n_val, pr, pw or"
+            " token"
+        )
     if load.placement == "minority" and load.keys > SELECTED_KEYS_MAX:
         return f'placement = "minority" requires keys = {SELECTED_KEYS_MAX} or fewer'
     if load.keys < (keys_min := _KEYS_MIN.get(load.workload, 1)):
@@ -446,11 +449,12 @@ def _value(kind: Any, value: object, where: str, key: str) -> object:  # noqa: A
     except msgspec.ValidationError:
         wanted = meta.description
     shown = f"the string {value!r}" if isinstance(value, str) else str(value).lower()
-    raise SettingError(f"{where}{key} must be {wanted}, got {shown:.50}")
+    raise SettingError(f"{where}{SHOWN_NAMES.get(key, key)} must be {wanted}, got {shown:.50}")
 
 
 def _unknown_key_hint(key: str, cls: type[Struct]) -> str:
     known = cls.__struct_fields__ + (BUCKET_NAMES if cls is Quorum else ())
+    known = tuple(name for name in known if name not in SHOWN_NAMES)
     for other, place in _PLACES.items():
         if key in other.__struct_fields__ and not probably_meant_name(key, known):
             return f"it belongs {place}"

@@ -4,7 +4,6 @@
 may show what a stale read missed, but a lost write never returns.
 """
 
-import re
 from collections.abc import Callable, Sequence
 from math import ceil, floor
 from statistics import fmean
@@ -20,6 +19,8 @@ QUIET: Final = "none"
 """The value of `CapMapPoint.fault` for the trial without a fault."""
 
 LWW: Final = " lww"
+
+ROW_HEADING: Final = "N/R/W"
 
 GUARANTEE_NOTE: Final = "A 0% without an interval is a guarantee that the run verifies."
 
@@ -84,26 +85,15 @@ def keeps_newest_write(dot: CapMapPoint) -> bool:
     return dot.mode.endswith((LWW, f" {LATEST}"))
 
 
-def _is_chosen(dot: CapMapPoint) -> bool:
-    return re.search(r"\d/\d+/\d", dot.mode) is not None
-
-
-def describe_row_names(dots: Sequence[CapMapPoint]) -> str:
-    """The heading for the names of the rows, which include N if a user chose the settings."""
-    return "N/R/W" if any(map(_is_chosen, dots)) else "R/W"
-
-
 def results_under_faults(dots: Sequence[CapMapPoint]) -> list[CapMapPoint]:
     """The results of the trials with a fault; if there are none, those of the fault-free trial."""
     return [dot for dot in dots if dot.fault != QUIET] or list(dots)
 
 
-def quorum_name_of(dot: CapMapPoint) -> str:
-    """The name of the result's row. `sloppy 2/2 lww` shares the row of `sloppy 2/2`.
-
-    Each setting that a user chose has a row of its own.
-    """
-    return dot.mode if _is_chosen(dot) else dot.mode.removesuffix(LWW)
+def quorum_name_of(dot: CapMapPoint, dots: Sequence[CapMapPoint]) -> str:
+    """The name of a result's row. `sloppy 3/2/2 lww` shares any row named `sloppy 3/2/2`."""
+    shared = dot.mode.removesuffix(LWW)
+    return shared if any(other.mode == shared for other in dots) else dot.mode
 
 
 def rank_quorums(dots: Sequence[CapMapPoint]) -> list[str]:
@@ -113,11 +103,11 @@ def rank_quorums(dots: Sequence[CapMapPoint]) -> list[str]:
     """
 
     def costs(quorum: str) -> tuple[int, float]:
-        own = [dot for dot in dots if quorum_name_of(dot) == quorum]
+        own = [dot for dot in dots if quorum_name_of(dot, dots) == quorum]
         unavailable = [dot.unavailable for dot in own if dot.unavailable is not None]
         return -round(fmean(unavailable or [0])), sum(dot.stale or 0 for dot in own)
 
-    return sorted(dict.fromkeys(map(quorum_name_of, dots)), key=costs)
+    return sorted(dict.fromkeys(quorum_name_of(dot, dots) for dot in dots), key=costs)
 
 
 def format_percent(percent: float | None) -> str:
@@ -195,19 +185,17 @@ def make_cap_tables(dots: Sequence[CapMapPoint]) -> list[TextTable]:
 def _table(dots: Sequence[CapMapPoint], rows: Sequence[str]) -> TextTable:
     by_mode = {dot.mode: dot for dot in dots}
 
-    has_shared_rows = any(quorum_name_of(dot) != dot.mode for dot in dots)
+    has_shared_rows = any(quorum_name_of(dot, dots) != dot.mode for dot in dots)
 
     def row(quorum: str) -> dict[str, str]:
         own = by_mode.get(quorum)
         last = by_mode.get(quorum + LWW)
         cells = {column.name: _cell(own, column) for column in COLUMNS}
-        if own is None:
-            cells |= {column.name: _cell(last, column) for column in COLUMNS[:-1]}
         if has_shared_rows:
             cells["lost with lww"] = _cell(last, COLUMNS[-1])
         convergence = slowest_recovery(dot.convergence for dot in (own, last) if dot)
         return {
-            describe_row_names(dots): make_printable(quorum),
+            ROW_HEADING: make_printable(quorum),
             **cells,
             "conflicts": _conflicts_cell(own),
             "time to converge": str(convergence or NOTHING),

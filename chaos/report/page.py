@@ -101,7 +101,6 @@ def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery 
                 if _is_of_run(measurement, recording)
             ],
             facts=_facts(recording, judgement),
-            n=max((m.n for trial in recording.trials for m in trial.head.modes), default=3),
             simulated=SIMULATED_RUN_NOTE if judgement.simulated else "",
             charts_command="" if gallery else install_command_for_extra("chaos"),
             pictures=_pictures(gallery.run_charts) if gallery else (),

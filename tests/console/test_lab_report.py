@@ -42,6 +42,7 @@ async def test_conclusion_and_table_are_visible_without_scrolling(report):
     for selector in (".verdict", ".conclusion", ".results", ".results table"):
         await expect(report.locator(selector)).to_be_in_viewport(ratio=1)
     await expect(report.locator(".results tbody tr")).to_have_count(8)
+    await expect(report.locator(".latency tbody tr")).to_have_count(4)
     await expect(report.locator(".results mark").first).to_have_css("font-weight", "700")
     await expect(report.get_by_text("Charts were left out")).to_be_visible()
     await expect(report.locator("details[open]")).to_have_count(0)

@@ -48,10 +48,10 @@ def typed(line, status):
 def test_run_with_unmet_expectation_fails_and_can_be_replayed(monkeypatch):
     Path("quick.toml").write_text(STALE_IN_A_SPLIT)
     output = typed("run quick.toml --simulated --seed 1", status=1)
-    assert re.findall("✘ (with .*?%)", output) == ["with sloppy 2/2, at most 0%"]
-    assert "Violated: “with sloppy 2/2, at most 0% of reads are stale”." in output
+    assert re.findall("✘ (with .*?%)", output) == ["with sloppy 3/2/2, at most 0%"]
+    assert "Violated: “with sloppy 3/2/2, at most 0% of reads are stale”." in output
     assert re.search(r"Counterexample .* read #\d+ .* missed write #\d+", output)
-    assert re.search(r"no-faults: .* sloppy 2/2 all 0/\d+ - 0/\d+ - 0/\d+", output)
+    assert re.search(r"no-faults: .* sloppy 3/2/2 all 0/\d+ - 0/\d+ - 0/\d+", output)
     Path("quick.toml").unlink()
     [first] = Path("chaos-runs").iterdir()
     first = first.rename("kept")

@@ -78,7 +78,7 @@ def test_report_has_one_name_for_each_mode(tmp_path):
     path = simulate(tmp_path, status=0)
     for text in (path.read_text(), path.with_name("report.html").read_text()):
         assert "sloppy (default bucket)" in text
-        assert re.findall(r"(?<!such as )(?:sloppy|strict) 2/2", text) == []
+        assert re.findall(r"(?<!such as )(?:sloppy|strict) (?:3/)?2/2", text) == []
 
 
 def test_slow_preload_and_slow_replica_reads_still_give_a_result(tmp_path, monkeypatch):

@@ -112,7 +112,7 @@ def test_experiment_file_report_draws_the_map(tmp_path):
     )
     run, _ = simulate(tmp_path, "run", str(file))
     found = json.loads((run / "summary.json").read_text())["findings"]
-    assert [point["mode"] for point in found["impact_map"]] == ["strict 1/3"]
+    assert [point["mode"] for point in found["impact_map"]] == ["strict 3/1/3"]
     assert (run / "charts/cap-map.png").exists()
 
 

@@ -111,19 +111,23 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """The mode's label in tables and charts, e.g. `strict 2/2` (R/W), `sloppy 1/1 lww`."""
-        return self.title or self._derived_name
+        """The mode's label in tables and charts, with N/R/W, e.g. `sloppy 3/1/1 lww`."""
+        return self.title or self._derive_name(f"{self.n}/{self.r}/{self.w}")
 
     @property
-    def _derived_name(self) -> str:
+    def short_name(self) -> str:
+        """The name with only R/W, which bucket names and the recordings of 0.15 and older use."""
+        return self._derive_name(f"{self.r}/{self.w}", "" if self.n == N else f" N={self.n}")
+
+    def _derive_name(self, counts: str, suffix: str = "") -> str:
         if self.label:
             return self._labelled_name
         if self.linearizable or self.conflicts is Conflicts.CONSISTENT:
             return LINEARIZABLE_NAME if self.n == N else f"N={self.n} {LINEARIZABLE_NAME}"
-        quorum = f"{'sloppy' if self.sloppy else 'strict'} {self.r}/{self.w}"
+        quorum = f"{'sloppy' if self.sloppy else 'strict'} {counts}"
         quorum += f" PR={self.pr}" if self.pr else ""
         quorum += f" PW={self.pw}" if self.pw else ""
-        quorum += "" if self.n == N else f" N={self.n}"
+        quorum += suffix
         quorum += " token" if self.token else ""
         if self.conflicts is Conflicts.SIBLINGS:
             return quorum
@@ -173,8 +177,8 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     def slug(self) -> str:
         """The name as part of a bucket's name, e.g. `strict-2-2`."""
         if self.label:  # it can be long, and contain any character
-            return f"{self.conflicts}-{zlib.crc32(self._derived_name.encode()):08x}"
-        return self._derived_name.replace(" ", "-").replace("/", "-").replace("=", "").lower()
+            return f"{self.conflicts}-{zlib.crc32(self.short_name.encode()):08x}"
+        return self.short_name.replace(" ", "-").replace("/", "-").replace("=", "").lower()
 
 
 STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)

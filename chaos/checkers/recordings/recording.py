@@ -511,8 +511,9 @@ def _trial(own: Path) -> Trial:
         return tuple(_decoded_lines(own / name, kind)) if (own / name).exists() else ()
 
     operations = sorted(_decoded_lines(own / "history.jsonl", Operation), key=lambda o: o.index)
+    head = _decoded(own / "take.json", TrialMetadata)
     return Trial(
-        head=_decoded(own / "take.json", TrialMetadata),
+        head=_keep_recorded_mode_names(head, {operation.mode for operation in operations}),
         operations=tuple(operations),
         samples=tuple(_decoded_lines(own / "samples.jsonl", ClusterSample)),
         final=tuple(_decoded_lines(own / "final.jsonl", ReplicaState)),
@@ -520,6 +521,16 @@ def _trial(own: Path) -> Trial:
         lists=if_recorded("lists.jsonl", KeyList),
         copies=if_recorded("copies.jsonl", KeyHolders),
     )
+
+
+def _keep_recorded_mode_names(head: TrialMetadata, names: set[str]) -> TrialMetadata:
+    """Title each mode as the requests of an older recording name it."""
+    unknown = names - {mode.name for mode in head.modes}
+    modes = tuple(
+        mode.with_title(mode.short_name) if mode.short_name in unknown else mode
+        for mode in head.modes
+    )
+    return msgspec.structs.replace(head, modes=modes)
 
 
 def _pretty(value: object) -> bytes:

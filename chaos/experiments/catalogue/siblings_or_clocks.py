@@ -42,7 +42,7 @@ class SetVariant(NamedTuple):
 
     @property
     def quorum(self) -> str:
-        """The variant's label without its conflict resolution, e.g. `sloppy 2/2`."""
+        """The variant's label without its conflict resolution, e.g. `sloppy 3/2/2`."""
         return self.name.partition(", ")[2].replace(", with", " and")
 
     @property

@@ -18,7 +18,7 @@ _CALLED: Final = {Conflicts.SIBLINGS: "siblings", Conflicts.LWW: "last write win
 
 
 def describe_mode(mode: ConsistencyMode) -> str:
-    """A mode's name with its handling of conflicts first: `last write wins, sloppy 2/2`."""
+    """A mode's name with its handling of conflicts first: `last write wins, sloppy 3/2/2`."""
     quorum = mode.name.removesuffix(f" {mode.conflicts}")
     return f"{_CALLED[mode.conflicts]}, {quorum}"
 

@@ -84,7 +84,7 @@ _CasesByCost = Mapping[str, Sequence[_Case]]
 
 
 def describe_expectation(quorum: Quorum, cost: str) -> str:
-    """An expectation in words, such as `with sloppy 2/2, at most 5% of reads are stale`."""
+    """An expectation in words, such as `with sloppy 3/2/2, at most 5% of reads are stale`."""
     least, most = quorum.expect.ranges()[cost]
     is_open = most == (100 if cost in _COSTS else UNLIMITED)
     allowed = f"at least {least:g}" if is_open else f"{least:g} to {most:g}"

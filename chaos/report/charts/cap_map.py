@@ -18,10 +18,10 @@ from chaos.report.cap_table import (
     COLUMNS,
     GUARANTEE_NOTE,
     QUIET,
+    ROW_HEADING,
     WRITE_COLUMNS,
     CostColumn,
     describe_cap_map,
-    describe_row_names,
     describe_sample,
     format_cells,
     format_cost,
@@ -86,24 +86,20 @@ def draw_cap_map(
     longest = max(len(line) for name in names for line in name.splitlines())
     left_in = max(_LEFT_IN, _CHARACTER_IN * (longest + 2))
     left_pt = _MARGIN_PT - 72 * left_in
-    modes = {dot.mode for dot in shown}
-    lww = [
-        dot
-        for dot in shown
-        if _mark(dot) is _LAST_WRITE and quorum_name_of(dot) in modes - {dot.mode}
-    ]
+    lww = [dot for dot in shown if quorum_name_of(dot, shown) != dot.mode]
     panel_in = _HEAD_IN + _ROW_IN * len(rows) + _AXIS_IN
     figure = style.make_figure(panel_in * len(faults) + _NOTE_IN)
     tips = Tooltips()
     for place, fault in enumerate(faults):
         columns = _columns(figure, panel_in * place + _HEAD_IN, left_in, names, costs)
         title = "no fault" if fault == QUIET else shorten_middle(fault, _TITLE_CHARACTERS_MAX)
-        _name(columns[0], f"CAP map: {title}", describe_row_names(dots), left_pt)
+        _name(columns[0], f"CAP map: {title}", left_pt)
         _explain_marks(columns[-1], len(rows), set(map(_mark, shown)), has_calm=bool(quiet))
         for dot in (dot for dot in shown if dot.fault == fault):
             for axes, column in zip(columns, costs, strict=True):
                 has_two = any(column.percent_of(other) is not None for other in lww)
-                y = rows.index(quorum_name_of(dot)) + 0.5 + (_mark(dot).shift if has_two else 0)
+                y = rows.index(quorum_name_of(dot, shown)) + 0.5
+                y += _mark(dot).shift if has_two else 0
                 _draw(axes, y, column, dot, quiet.get(dot.mode), tips)
     note = _note(shown, head, costs, has_calm=bool(quiet))
     style.write_text(
@@ -136,8 +132,7 @@ def _note(
     layout = "three primaries among five nodes"
     sample = describe_sample(dots)
     if head and ({mode.n for mode in head.modes}, len(head.nodes)) != ({3}, 5):
-        default = "" if describe_row_names(dots) == "N/R/W" else " (3 by default)"
-        layout = f"N{default} primaries among {len(head.nodes)} nodes"
+        layout = f"N primaries among {len(head.nodes)} nodes"
     if costs is WRITE_COLUMNS:
         sample = "Lost writes are counted over the whole trial."
         shown = {dot.mode for dot in dots}
@@ -176,9 +171,9 @@ def _columns(
     return columns
 
 
-def _name(axes: Axes, fault: str, heading: str, left_pt: float) -> None:
+def _name(axes: Axes, fault: str, left_pt: float) -> None:
     style.write_text(axes, fault, (0, 1), (left_pt, 37), "xy", size=11.5, weight="bold")
-    style.write_text(axes, heading, (0, 1), (-40, 5), "xy", size=8.6, color=style.MUTED)
+    style.write_text(axes, ROW_HEADING, (0, 1), (-40, 5), "xy", size=8.6, color=style.MUTED)
 
 
 def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -> None:

@@ -94,7 +94,7 @@ def test_file_with_windows_line_endings_and_encoding_gives_same_plan(read, encod
         (SPLIT, '"spilt n1"', "did you mean 'split'"),
         (SPLIT, '"clock n1 0"', "has no effect"),
         (SPLIT, '"kill n1"\n[[faults]]\nfault = "pause n1"', "number 1 and 2: both stop n1"),
-        ("pr = 2 ", "pr = 4 ", r"quorums\]\] number 2: pr must not exceed n .*, got 4"),
+        ("pr = 2 ", "pr = 4 ", r"quorums\]\] number 2: pr must not exceed n_val .*, got 4"),
         ("pr = 2 ", "n = 7 ", "only 5 nodes"),
         ('fault = "', '# fault = "', "number 1: fault is missing"),
         ("stale_max", "stale_mx", "number 2: expect: .* did you mean 'stale_max'"),
@@ -103,7 +103,7 @@ def test_file_with_windows_line_endings_and_encoding_gives_same_plan(read, encod
         (
             "[load]",
             "[[quorums]]\nr = 2\nw = 2\n[load]",
-            "number 2: sloppy 2/2 is listed more than once",
+            "number 2: sloppy 3/2/2 is listed more than once",
         ),
         (TEMPLATE, "", "faults is missing"),
         (
@@ -119,7 +119,7 @@ def test_file_with_windows_line_endings_and_encoding_gives_same_plan(read, encod
         (
             "keys = 40",
             'workload = "lists"',
-            "number 1: .* requires r = 2, w = 2 and sloppy = false",
+            "number 1: .* requires r = 2, w = 2 and sloppy_quorum = false",
         ),
         ("keys = 40", 'keys = 4\nworkload = "batches"', "at least 5 keys"),
         ("stale_max = 0", "siblings_max = 0", "siblings_max must be .*1 means no conflict"),

@@ -46,11 +46,11 @@ MODES = (
 CUT_S, HEALED_S, SETTLED_S, END_S = 4.0, 12.0, 5.1, 20.0
 
 _ANSWERED = {
-    ("strict 2/2", "A"): 40.0,
-    ("strict 2/2", "B"): 60.0,
-    ("strict 1/1", "A"): 80.0,
-    ("strict 1/3", "A"): 40.0,
-    ("strict 1/3", "B"): 60.0,
+    ("strict 3/2/2", "A"): 40.0,
+    ("strict 3/2/2", "B"): 60.0,
+    ("strict 3/1/1", "A"): 80.0,
+    ("strict 3/1/3", "A"): 40.0,
+    ("strict 3/1/3", "B"): 60.0,
 }
 
 
@@ -203,7 +203,7 @@ def judgement_of(recording: Recording, verdict: Verdict = Verdict.PASS) -> RunJu
         hypothesis="Strict quorums refuse on the side that lacks replicas; sloppy ones never do.",
         faults="2 of 5 nodes are cut from the other 3 for 8 s",
         must_hold="No acknowledged write is lost, and replicas become alike after the healing.",
-        predicted="strict 2/2 answers 40 % on side A and 60 % on side B, sloppy 2/2 answers all",
+        predicted="strict 3/2/2 answers 40 % on side A and 60 % on side B, sloppy 3/2/2 all",
         verdict=verdict,
         findings=_findings(run.trials, verdict),
         seed=run.seed,
@@ -219,7 +219,7 @@ def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
     return Findings(
         observations=(
             make_observation(
-                "strict 2/2 answered 40.6 % on side A and 60.8 % on side B, sloppy 2/2 all;"
+                "strict 3/2/2 answered 40.6 % on side A and 60.8 % on side B, sloppy 3/2/2 all;"
                 " 0 of 2,911 acknowledged writes were lost, and replicas were alike after 2.2 s."
             ),
         ),
@@ -249,7 +249,7 @@ def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
                 action=action,
                 measured=min(100, max(0, predicted + rng.uniform(-2.5, 2.0))),
                 measured_before=predicted / 2,
-                predicted=predicted - (9 if (mode.name, side) == ("strict 1/1", "A") else 0),
+                predicted=predicted - (9 if (mode.name, side) == ("strict 3/1/1", "A") else 0),
                 requests=390,
             )
             for trial in trials
@@ -259,9 +259,9 @@ def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
             for predicted in [_ANSWERED.get((mode.name, side), 100.0)]
         ),
         staleness=(
-            _curve("strict 1/1", 0.72, rng),
-            _curve("strict 1/2", 0.86, rng),
-            _curve("strict 2/2", 1.0, rng),
+            _curve("strict 3/1/1", 0.72, rng),
+            _curve("strict 3/1/2", 0.86, rng),
+            _curve("strict 3/2/2", 1.0, rng),
         ),
         lanes=(_lanes(trials[0]),),
         cap_whole_fault=cap_dots(rng),

@@ -180,13 +180,13 @@ def test_cap_map_plots_every_point_in_each_cost_column() -> None:
 def test_cap_map_uses_row_per_quorum_and_marker_per_conflict_mode() -> None:
     near = [
         CapMapPoint(mode=f"{quorum}{conflicts}", fault="split", unavailable=50, stale=50, lost=50)
-        for quorum in ("strict 2/2", "sloppy 2/2")
+        for quorum in ("strict 3/2/2", "sloppy 3/2/2")
         for conflicts in ("", " lww")
     ]
     chart = draw_cap_map(near)
     assert chart is not None
     names = [label.get_text() for axes in chart.figure.axes for label in axes.get_yticklabels()]
-    assert sorted(filter(None, names)) == ["sloppy 2/2", "strict 2/2"]
+    assert sorted(filter(None, names)) == ["sloppy 3/2/2", "strict 3/2/2"]
     for marks in cap_columns(chart).values():
         assert [mark.get_marker() for mark in marks] == ["o", "D"] * 2
         assert len({mark.get_ydata()[0] for mark in marks}) == 4
@@ -196,7 +196,7 @@ def test_cap_map_uses_row_per_quorum_and_marker_per_conflict_mode() -> None:
 @pytest.mark.slow
 def test_cap_map_labels_do_not_overlap(percent: float) -> None:
     modes = [
-        f"{kind} {r}/{r}{end}"
+        f"{kind} 3/{r}/{r}{end}"
         for kind in ("strict", "sloppy")
         for r in (1, 2, 3)
         for end in ("", " lww")

@@ -28,11 +28,11 @@ def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> Run
     )
     shares = (
         Availability(
-            trial="t", mode="strict 2/2", side="A", action="read", measured=40, requests=200
+            trial="t", mode="strict 3/2/2", side="A", action="read", measured=40, requests=200
         ),
         Availability(
             trial="t",
-            mode="strict 2/2",
+            mode="strict 3/2/2",
             side="B",
             action="read",
             measured=40,
@@ -69,7 +69,7 @@ def test_junit_has_test_cases_for_overall_result_and_each_check() -> None:
         "verdict",
         "r",
         "answered",
-        "availability of strict 2/2, side B, reads",
+        "availability of strict 3/2/2, side B, reads",
     ]
 
 

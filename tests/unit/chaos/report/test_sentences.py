@@ -59,9 +59,9 @@ def test_template_formats_values_with_units():
 
 
 def test_comparison_shows_measured_and_predicted_values():
-    figure = Measurement("reads_answered_percent", 96.9, 100, 3, group="strict 2/2")
+    figure = Measurement("reads_answered_percent", 96.9, 100, 3, group="strict 3/2/2")
     assert describe_comparison(figure) == (
-        "reads answered, strict 2/2",
+        "reads answered, strict 3/2/2",
         "measured 96.9%, predicted 100%, tolerance 3",
     )
 
@@ -81,8 +81,8 @@ def test_availability_description_reports_worst_case() -> None:
     cut.asks("A", GET, KNOWN)
     cut.asks("B", GET, KNOWN, answered=False)
     words = describe_availability(measure_availability([cut.trial()]))
-    assert "on side A, all requests succeeded with strict 2/2" in words
-    assert f"On side B, the lowest success rate was 0/{len(KNOWN)} reads with strict 2/2" in words
+    assert "on side A, all requests succeeded with strict 3/2/2" in words
+    assert f"On side B, the lowest success rate was 0/{len(KNOWN)} reads with strict 3/2/2" in words
 
 
 def test_availability_description_reports_largest_deviation() -> None:

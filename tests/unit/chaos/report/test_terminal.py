@@ -40,8 +40,8 @@ def test_output_lists_rules_measurements_and_predictions(recording: Recording) -
     assert "✔ no acknowledged write is lost" in lines
     assert "✔ p99 before the nodes knew 1,012 ms 1,000 ms +12" in lines
     assert "✘ reconnects a second (drop) 31 20 +11" in lines
-    assert any(line.startswith("strict 2/2 240/390 (234) 234/390 (234)") for line in lines)
-    assert any(line.startswith("strict 1/1 83/390 (113) ✘") for line in lines)
+    assert any(line.startswith("strict 3/2/2 240/390 (234) 234/390 (234)") for line in lines)
+    assert any(line.startswith("strict 3/1/1 83/390 (113) ✘") for line in lines)
 
 
 def test_sparkline_drops_when_requests_fail(recording: Recording) -> None:

@@ -55,7 +55,7 @@ class Story:
             Operation(
                 index=index,
                 workload="set-add",
-                mode="strict 2/2",
+                mode="strict 3/2/2",
                 client="c1",
                 side="A",
                 node="n1",

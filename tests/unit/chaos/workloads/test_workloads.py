@@ -99,7 +99,7 @@ async def test_workload_declares_all_keys_in_advance(
     assert {op.outcome for op in operations if op.status != REFUSED} == {Outcome.OK}
     places = {("siblings", op.bucket, op.key) for op in operations}
     assert places <= set(workload.object_keys())
-    assert {(op.workload, op.mode) for op in operations} == {(name, "strict 2/2")}
+    assert {(op.workload, op.mode) for op in operations} == {(name, "strict 3/2/2")}
     assert {op.node for op in operations} == {"n1", "n2"}
 
 

@@ -1,6 +1,7 @@
 import errno
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
@@ -40,7 +41,7 @@ def operation(index: int, *, returned_s: float) -> Operation:
     return Operation(
         index=index,
         workload="registers",
-        mode="strict 2/2",
+        mode="strict 3/2/2",
         client="a1.1",
         side="A",
         node="n1",
@@ -172,3 +173,12 @@ def test_unknown_format_version_is_rejected(tmp_path: Path) -> None:
     path.write_text(path.read_text().replace('"format": 1', '"format": 2'))
     with pytest.raises(RecordingError, match="is not a valid lab recording"):
         read_run(tmp_path)
+
+
+def test_recording_with_short_mode_names_still_loads(tmp_path: Path) -> None:
+    old = msgspec.structs.replace(operation(0, returned_s=2), mode="strict 2/2")
+    save_run(tmp_path, RUN)
+    save_trial(tmp_path, msgspec.structs.replace(TRIAL, operations=(old,)))
+    [trial] = load_recording(tmp_path).trials
+    assert trial.head.modes[0].name == old.mode
+    assert old.bucket.endswith(trial.head.modes[0].slug)

@@ -116,7 +116,7 @@ def registers(mode: ConsistencyMode, *, stale: bool) -> Trial:
 def test_cap_point_counts_stale_and_failed_requests_after_detection() -> None:
     [cost] = measure_cap_map_points([registers(SLOPPY, stale=True)], "split")
     assert (cost.requests, cost.unavailable) == (4, 50.0)
-    assert (cost.mode, cost.fault, cost.stale) == ("sloppy 1/1", "split", 100.0)
+    assert (cost.mode, cost.fault, cost.stale) == ("sloppy 3/1/1", "split", 100.0)
 
 
 def test_matrix_runs_every_mode_under_every_fault() -> None:
@@ -161,7 +161,7 @@ def test_findings_can_be_computed_from_partial_recording() -> None:
     named = msgspec.structs.replace(split, head=msgspec.structs.replace(split.head, name="split"))
     findings = Matrix().conclude(recording(named))
     assert [dot.fault for dot in findings.cap] == ["network partition 2 | 3"]
-    assert [(dot.mode, dot.stale) for dot in findings.cap] == [("sloppy 1/1", 100)]
+    assert [(dot.mode, dot.stale) for dot in findings.cap] == [("sloppy 3/1/1", 100)]
     assert [one.template for one in findings.observations] == ["{cap}"]
 
 

@@ -50,7 +50,7 @@ def test_failure_to_converge_during_partition_fails() -> None:
     outcome = rule(findings, REPLICAS_CONVERGE_DURING_CUT)
     assert outcome.verdict is Verdict.FAIL
     late = [one.group for one in findings.measurements if one.measured is None]
-    assert late == ["strict 2/2"]
+    assert late == ["strict 3/2/2"]
 
 
 def test_trial_without_relayed_writes_is_invalid() -> None:

@@ -59,7 +59,7 @@ def test_findings_summarize_faults_and_requests() -> None:
         ("made up", 10, 24, "kill", "kill of n1"),
         ("made up", 12, 20, "cut", "cut of n1->n2"),
     ]
-    assert rows(asked) == [("made up", "made up", "strict 2/2", 1, 100, 98)]
+    assert rows(asked) == [("made up", "made up", "strict 3/2/2", 1, 100, 98)]
 
 
 @pytest.mark.parametrize(

@@ -153,7 +153,7 @@ def test_side_without_requests_during_fault_is_invalid() -> None:
     cut.asks("B", PUT, [9.0])
     outcome = everywhere(cut.trial())
     assert outcome.verdict is Verdict.INVALID
-    assert is_unknown_for(outcome, "write", "strict 2/2", "B")
+    assert is_unknown_for(outcome, "write", "strict 3/2/2", "B")
 
 
 def test_undetected_fault_makes_trial_invalid() -> None:

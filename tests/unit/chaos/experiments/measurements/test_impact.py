@@ -36,8 +36,8 @@ def test_requests_are_counted_by_side_and_period():
     operations = tuple(replace(op, side="B" if op == late else "A") for op in history.operations)
     trial = replace(history.trial(), operations=operations)
     assert render([trial], measure_impact(trial))[2:6] == [
-        "strict 2/2 A 0/1 - 0/1 - *1/2 0/1 1 -",
-        "strict 2/2 B - 0/1 - *1/1 - 0/1 1 -",
+        "strict 3/2/2 A 0/1 - 0/1 - *1/2 0/1 1 -",
+        "strict 3/2/2 B - 0/1 - *1/1 - 0/1 1 -",
         "Measured for 1.7 s during the fault and 55.0 s after it. While it began or",
         "ended, another 1/1 requests failed. Sides: A = n1, n2; B = n3. Conflicts are",
     ]
@@ -54,7 +54,7 @@ def test_siblings_and_time_to_converge_are_columns():
     assert (row.conflicts, row.siblings_max) == (Proportion(1, 1), 3)
     assert render([trial], [row])[2].endswith(" *1/1 3 0.8 s")
     mode, figures = render([trial], [row], width=70)[2:4]
-    assert (mode, figures[-13:]) == ("strict 2/2", " *1/1 3 0.8 s")
+    assert (mode, figures[-13:]) == ("strict 3/2/2", " *1/1 3 0.8 s")
 
 
 def test_rejected_conditions_are_counted_apart_from_failures():

@@ -23,7 +23,7 @@ def test_table_shows_measured_and_predicted_availability_per_node() -> None:
     made.asks("B", Action.PUT, [13.0, 14.0])
     made.asks("B", Action.PUT, [11.0], answered=False)  # nobody knew of the cut then
     table = tabulate_availability_by_node(made.trial(), "write")
-    assert [*table.records[0]] == ["asked", "reaches", "strict 2/2"]
+    assert [*table.records[0]] == ["asked", "reaches", "strict 3/2/2"]
     assert rows(table)[0] == ("n1", "n1", (0, 0))
     assert rows(table)[1] == ("n2", "n2 n3 n4 n5", (100, 100))
     assert rows(table)[2] == ("n3", "n2 n3 n4 n5", (None, None))
@@ -40,7 +40,7 @@ def test_stale_reads_are_counted_per_side() -> None:
         "faults": (fault("cut", 10.0, 20.0, "n1->n3"),),
         "marks": marks(settled=12.0),
     }
-    assert rows(measure_stale_reads([history.trial()]).tables[0]) == [("strict 2/2", (100, 1))]
+    assert rows(measure_stale_reads([history.trial()]).tables[0]) == [("strict 3/2/2", (100, 1))]
 
 
 @pytest.mark.parametrize(("changed", "a_minute"), [(0.0, 0.0), (5.0, 10.0)])

@@ -211,7 +211,7 @@ def figure(
 def row(measured: float, predicted: float | None = 40.0) -> Availability:
     return Availability(
         trial="drop",
-        mode="strict 2/2",
+        mode="strict 3/2/2",
         side="A",
         action="read",
         measured=measured,
