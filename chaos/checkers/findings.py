@@ -498,9 +498,9 @@ def make_observation(template: str, /, **values: object) -> Observation:
 
 
 class Anomalies(msgspec.Struct, frozen=True, kw_only=True):
-    """The indexes of a trial's stale reads and lost writes; None if they were not checked."""
+    """The indexes of a trial's stale reads and lost writes; None if they do not apply."""
 
-    stale: frozenset[int] | None = None
+    stale: frozenset[int] | Unknown | None = None
     lost: frozenset[int] | None = None
 
 

@@ -23,7 +23,7 @@ from chaos.experiments.bucket_names import BUCKET_NAMES, SHOWN_NAMES, translate_
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
 from chaos.faults.switches import SWITCHES, ScheduledSwitches
-from chaos.workloads.serial_updates import SELECTED_KEYS_MAX
+from chaos.workloads.serial_updates import PLACED_KEYS_MAX
 from dynamo.core.quorums.quorum import majority
 from dynamo.core.support.typos import probably_meant_name
 
@@ -84,7 +84,7 @@ _CHOICES: Final[Mapping[str, Collection[str]]] = {
     "workload": WORKLOADS,
     "trigger": ("any", "acknowledgement", "checkpoint"),
     "conflicts": (*Conflicts, CAUSAL, LATEST),
-    "placement": ("any", "minority"),
+    "placement": ("any", "proportional", "minority"),
     "meets": ("siblings", "hint", "repair", "unmet-quorum"),
     "report": ("costs", "availability", "stale-reads", "phases"),
 }
@@ -376,8 +376,8 @@ def _mistake_in(quorum: Quorum, file: ExperimentFile, nodes: int) -> str:
     if len({load.workload for load in loads}) < len(loads):
         return "a workload is listed more than once"
     sizes = [len(group) for group in file.client_groups]
-    if any(load.placement == "minority" for load in loads) and not len(sizes) == len({*sizes}) == 2:
-        return 'placement = "minority" requires a split into two sides of different sizes'
+    if any(load.placement != "any" for load in loads) and not len(sizes) == len({*sizes}) == 2:
+        return "placement requires a split into two sides of different sizes"
     return next(filter(None, (_mistake_in_load(load, quorum) for load in loads)), "")
 
 
@@ -400,8 +400,8 @@ def _mistake_in_load(load: Load, quorum: Quorum) -> str:
             f"{name} requires r = 2, w = 2 and sloppy_quorum = false, without n_val, pr, pw or"
             " token"
         )
-    if load.placement == "minority" and load.keys > SELECTED_KEYS_MAX:
-        return f'placement = "minority" requires keys = {SELECTED_KEYS_MAX} or fewer'
+    if load.keys > (keys_max := PLACED_KEYS_MAX.get(load.placement, load.keys)):
+        return f'placement = "{load.placement}" requires keys = {keys_max} or fewer'
     if load.keys < (keys_min := _KEYS_MIN.get(load.workload, 1)):
         return f"{name} requires at least {keys_min} keys"
     unused = replace(load, **Load(load.workload).options) != Load(load.workload, load.rate_hz)

@@ -41,7 +41,7 @@ from chaos.workloads.deletes import Deletes
 from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists, LongKeyLists
 from chaos.workloads.redis_clients import RedisUseCases
 from chaos.workloads.registers import Registers
-from chaos.workloads.serial_updates import PreloadedUpdates
+from chaos.workloads.serial_updates import PreloadedUpdates, ProportionalUpdates
 from chaos.workloads.transfers import make_atomic_transfers
 from chaos.workloads.workload import Workload
 from chaos.workloads.write_once import WriteOnce
@@ -172,7 +172,7 @@ class FileExperiment(Experiment):
 def _name_sides(file: ExperimentFile) -> dict[str, tuple[str, ...]]:
     groups = file.client_groups
     loads = [load for quorum in file.quorums for load in file.loads_of(quorum)]
-    if any(load.placement == MINORITY for load in loads):
+    if any(load.placement != "any" for load in loads):
         return dict(zip((MINORITY, MAJORITY), sorted(groups, key=len), strict=True))
     return dict(zip(ascii_uppercase if groups[1:] else ["all"], groups, strict=False))
 
@@ -182,11 +182,12 @@ def _plan_load(
 ) -> LoadSpec:
     """Plan a load. Selected keys have the same primaries and requests for every quorum."""
     options = load.options
-    is_selected = options.pop("placement", None) == MINORITY
+    is_selected = options.pop("placement", "any") != "any"
     if is_selected:
         options["minority"] = sides[MINORITY]
+    is_proportional = load.placement == "proportional"
     return LoadSpec(
-        workload=_WORKLOADS[load.workload],
+        workload=ProportionalUpdates if is_proportional else _WORKLOADS[load.workload],
         mode=quorum.mode,
         rate_hz=load.rate_hz,
         options=options,
@@ -249,6 +250,7 @@ def build_experiment(
     }
     if any(fault.kind == "old-disk" for fault in faults):
         made["safety"] = [check_old_disk_refused]
+    made["footnote"] = _describe_selected_keys(file)
     if check_predicted_availability in made["expect"]:
         made["predicted"] = "The placement of each key determines which requests succeed."
     given = ("title", "hypothesis", "must_hold", "predicted", "meets")
@@ -266,6 +268,19 @@ def check_old_disk_refused(trial: Trial) -> RuleOutcome:
     return ROLLED_BACK_DISK_IS_REJECTED.judge(
         trial, int(refusals is not None), {"refusals": refusals}, holds=refusals != 0, remark=remark
     )
+
+
+def _describe_selected_keys(file: ExperimentFile) -> str:
+    loads = [load for quorum in file.quorums for load in file.loads_of(quorum)]
+    notes = []
+    if any(load.placement == MINORITY for load in loads):
+        notes.append(
+            "Keys are selected to have most primaries on the majority side. With ordinary keys,"
+            " strict requests fail on both sides."
+        )
+    if any(load.workload == "long-lists" for load in loads):
+        notes.append("The keys of long lists are selected from one ring partition.")
+    return " ".join(notes)
 
 
 def _changes_members(file: ExperimentFile) -> bool:

@@ -5,9 +5,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
+from rich.table import Table
 from rich.text import Text
 
 from chaos.checkers.findings import RunSummary, SummaryTable
+from chaos.report.summary import COLUMNS
 from chaos.report.words import is_nonzero_count
 
 _MARK: Final = "*"
@@ -31,7 +33,8 @@ def render_impact(summary: RunSummary) -> Iterator[RenderableType]:
     for table in summary.tables:
         if len(summary.tables) > 1:
             yield Text(f"{table.trial}:", style="bold")
-        yield _ImpactTable(table)
+        is_standard = summary.columns == COLUMNS
+        yield _ImpactTable(table) if is_standard else render_rows(summary.columns, table.rows)
         if table is summary.tables[-1]:
             footer.append(table.periods)
         else:
@@ -41,6 +44,14 @@ def render_impact(summary: RunSummary) -> Iterator[RenderableType]:
     if any(is_nonzero_count(cell) for row in rows for cell in row):
         footer.append(f"{_MARK} means nonzero.")
     yield Text(" ".join(footer), style="dim")
+
+
+def render_rows(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
+    """A plain table with any columns."""
+    table = Table(*columns, box=None, pad_edge=False, header_style="dim")
+    for row in rows:
+        table.add_row(*map(Text, row))
+    return table
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,4 +42,4 @@ def _format_cell(latency: Latency | None) -> str:
 
 
 def _format_ms(time_ms: float) -> str:
-    return f"{time_ms:.1f}" if time_ms < _TENTHS_BELOW_MS else f"{time_ms:.0f}"
+    return f"{time_ms:.1f}" if round(time_ms, 1) < _TENTHS_BELOW_MS else f"{time_ms:.0f}"

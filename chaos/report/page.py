@@ -46,7 +46,7 @@ _PROBLEMS_MAX = 20
 _LABELS = {
     "arrivals": "load steps",
     "arrivals never sent": "steps dropped because the lab was overloaded",
-    "arrivals whose turn never came": "steps skipped because their client was busy",
+    "arrivals whose turn never came": "steps skipped because their client or keys were busy",
     "hints left while their holder was not the one that was dead": "hints left on running nodes",
     "times that a node had known of the removal, and did no more": "times a removal was forgotten",
     "keys that replicas held unlike before they were read": "keys that differed before the reads",

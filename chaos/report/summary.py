@@ -69,7 +69,7 @@ def summarize_run(
         for trial in trials
         if (rows := [row for row in findings.impact if row.trial == trial.name])
     )
-    notes = [*_describe_sides(trials), *_describe_rejected_writes(trials)]
+    notes = [*describe_sides(trials), *_describe_rejected_writes(trials)]
     if any(row.conflicts.checked for row in findings.impact):
         notes.append(CONFLICTS_NOTE)
     if not is_brief:
@@ -143,7 +143,7 @@ def _describe_worst(impact: Sequence[ClientImpact]) -> Iterator[str]:
             yield f"{measure}: {format_count(total)}."
 
 
-def _describe_sides(trials: Sequence[Trial]) -> Iterator[str]:
+def describe_sides(trials: Sequence[Trial]) -> Iterator[str]:
     """List the nodes of each side. Trials are named only if their sides differ."""
     trials_by_layout: dict[str, list[str]] = {}
     for trial in trials:

@@ -18,7 +18,7 @@ from chaos.report import times
 from chaos.report.cap_table import make_cap_tables
 from chaos.report.counterexample import find_counterexamples
 from chaos.report.grouping import RuleSummary, summarize_rules
-from chaos.report.impact_table import render_impact
+from chaos.report.impact_table import render_impact, render_rows
 from chaos.report.latency_table import make_latency_tables
 from chaos.report.sentences import describe_findings, describe_outcome
 from chaos.report.tables import TextTable
@@ -184,10 +184,7 @@ def _availability_details(recording: Recording, found: Findings) -> Iterator[Ren
 
 
 def _render_table(source: TextTable) -> RenderableType:
-    table = Table(*source.columns, box=None, pad_edge=False, header_style="dim")
-    for row in source.rows:
-        table.add_row(*map(Text, row))
-    return Group(table, Text(source.description, style="dim"))
+    return Group(render_rows(source.columns, source.rows), Text(source.description, style="dim"))
 
 
 def _heading(text: str) -> RenderableType:

@@ -87,6 +87,11 @@ def format_count(count: Proportion) -> str:
     return f"{count.affected}/{count.checked}" if count.checked else NOTHING
 
 
+def format_share(count: Proportion) -> str:
+    """A count as a whole percentage with its sample, such as `63% (5/8)`; or a dash."""
+    return f"{count.fraction:.0%} ({format_count(count)})" if count.checked else NOTHING
+
+
 def shorten_middle(text: str, length_max: int) -> str:
     """Omit the middle of a long text, because a row's name ends with its settings."""
     text = make_printable(text)

@@ -1,29 +1,22 @@
 """Read-modify-write updates that never overlap on a key, so that no update is lost to a race."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from random import Random
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.workloads.clients.lab_client import LabClient, Reply
+from chaos.workloads.placements import (
+    CANDIDATE_KEYS,
+    StratifiedSampler,
+    count_primaries_on,
+    select_in_proportion,
+)
 from chaos.workloads.workload import Workload, assign_writers
 
-SELECTED_KEYS_MAX: Final = 16
-CANDIDATE_KEYS: Final = 3 * SELECTED_KEYS_MAX
-"""A workload selects its keys from this many, if their placement matters."""
-
-
-def keys_with_minority_on(
-    nodes: Collection[str], workload: Workload, placements: Mapping[tuple[str, str], Placement]
-) -> tuple[str, ...]:
-    """The keys that have the largest possible minority of their primaries on these nodes."""
-    primaries = min((workload.mode.n - 1) // 2, len(nodes))
-    return tuple(
-        key
-        for key in workload.keys
-        if len(set(nodes).intersection(placements[workload.bucket, key].primaries)) == primaries
-    )
+PLACED_KEYS_MAX: Final = {"proportional": CANDIDATE_KEYS, "minority": 16}
+"""The most keys that each `placement` of an experiment file can provide."""
 
 
 class SerialUpdates(Workload):
@@ -36,12 +29,16 @@ class SerialUpdates(Workload):
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         idle_keys = [key for key in self.keys if key not in self._busy_keys]
         if not idle_keys:
+            client.history.skipped_steps += 1
             return
-        self._busy_keys.add(key := rng.choice(idle_keys))
+        self._busy_keys.add(key := self._draw_key(client, rng, idle_keys))
         try:
             await self._update(client, key, rng, intended_s)
         finally:
             self._busy_keys.remove(key)
+
+    def _draw_key(self, client: LabClient, rng: Random, idle_keys: Sequence[str]) -> str:
+        return rng.choice(idle_keys)
 
     async def _update(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
         reply = await self._get(client, key, rng, intended_s)
@@ -66,10 +63,27 @@ class PreloadedUpdates(SerialUpdates):
         self._last_replies = await self._preload(assign_writers(self.keys, clients))
 
     def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
-        self.keys = keys_with_minority_on(self._minority, self, placements)[: self._keys_max]
+        wanted = min((self.mode.n - 1) // 2, len(self._minority))
+        counts = count_primaries_on(self._minority, self, placements)
+        self.keys = tuple(key for key in self.keys if counts[key] == wanted)[: self._keys_max]
 
     async def _update(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
         reply = await self._get(client, key, rng, intended_s)
         if reply.is_ok:
             self._last_replies[key] = reply
         await self._put(client, key, rng, based_on=self._last_replies[key])
+
+
+class ProportionalUpdates(PreloadedUpdates):
+    """Updates of ordinary keys: each number of primaries on `minority` has its true share."""
+
+    _sampler: StratifiedSampler[str]
+
+    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+        counts = count_primaries_on(self._minority, self, placements)
+        selected = select_in_proportion(counts, self._keys_max)
+        self.keys = tuple(selected)
+        self._sampler = StratifiedSampler(selected)
+
+    def _draw_key(self, client: LabClient, rng: Random, idle_keys: Sequence[str]) -> str:
+        return self._sampler.draw(rng, client.side, idle_keys)

@@ -21,6 +21,7 @@ class SharedUpdates(Workload):
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if not self._idle_writers:
+            client.history.skipped_steps += 1
             return
         index = self._idle_writers.pop(rng.randrange(len(self._idle_writers)))
         try:

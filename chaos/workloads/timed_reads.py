@@ -44,6 +44,7 @@ class TimedReads(Registers):
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if not self._rested:
+            client.history.skipped_steps += 1
             return
         key = self._rested.pop(0)
         if (await self._overwrite(client, key, self._written_at[key], intended_s)).is_ok:

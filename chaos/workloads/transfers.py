@@ -1,8 +1,8 @@
 """Transfers between accounts, and audits of all accounts (`recordings/transfers.py`)."""
 
 from abc import abstractmethod
-from collections.abc import Callable, Collection, Mapping
-from itertools import count
+from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import count, permutations
 from random import Random
 from typing import Any, Final
 
@@ -16,14 +16,23 @@ from chaos.checkers.recordings.transfers import (
 )
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.clients.redis import CommandError
+from chaos.workloads.placements import (
+    CANDIDATE_KEYS,
+    StratifiedSampler,
+    count_primaries_on,
+    select_in_proportion,
+)
 from chaos.workloads.redis_clients import send_command
-from chaos.workloads.serial_updates import CANDIDATE_KEYS, keys_with_minority_on
 from chaos.workloads.workload import Workload
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
 from dynamo.client.codecs import JSON
+from dynamo.core.cluster.ring import hash_of
 from dynamo.errors import ConditionFailed, DynamoError, OutcomeUnknown, Overloaded
 
+GROUP_SEPARATOR: Final = ":"
+
+_GROUP_ACCOUNTS: Final = ("current", "savings")
 _AUDIT_FRACTION: Final = 0.3
 _AMOUNT_MAX: Final = 100
 
@@ -31,7 +40,8 @@ _AMOUNT_MAX: Final = 100
 class Transfers(Workload):
     """Each step is a transfer or an audit. A subclass sends them, and records their outcomes.
 
-    With `minority`, each account has a minority of its primaries on those nodes.
+    With `minority`, the smaller side of a partition, each placement has its true share of the
+    accounts and of the transfers.
     """
 
     def __init__(
@@ -46,10 +56,23 @@ class Transfers(Workload):
         self._keys_max = keys
         self._minority = minority
         self._numbers = count(1)
+        self._pairs: StratifiedSampler[tuple[str, str]] | None = None
 
     def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
-        if self._minority:
-            self.keys = keys_with_minority_on(self._minority, self, placements)[: self._keys_max]
+        if not self._minority:
+            return
+        counts = count_primaries_on(self._minority, self, placements)
+        self.keys = self._select_accounts(counts)
+        self._pairs = StratifiedSampler(
+            {pair: frozenset(counts[key] for key in pair) for pair in self._list_pairs()}
+        )
+
+    def _select_accounts(self, counts: Mapping[str, int]) -> tuple[str, ...]:
+        return tuple(select_in_proportion(counts, self._keys_max))
+
+    def _list_pairs(self) -> list[tuple[str, str]]:
+        """The payer and the payee of every possible transfer."""
+        return list(permutations(self.keys, 2))
 
     def _accounts(self, connection: Client) -> BucketClient[Any]:
         return connection.bucket(self.bucket, bucket_type=self.mode.bucket_type, codec=JSON)
@@ -60,6 +83,9 @@ class Transfers(Workload):
         if rng.random() < _AUDIT_FRACTION:
             await self._audit(client, client.history.invoke(client, Action.GET, target, intended_s))
             return
+        if self._pairs:
+            payer, payee = self._pairs.draw(rng, client.side)
+            target = self.target(payer, target.node)
         transfer = Transfer(next(self._numbers), rng.randint(1, _AMOUNT_MAX), payer, payee)
         asked = client.history.invoke(client, Action.PUT, target, intended_s, written=str(transfer))
         await self._transfer(client, asked, transfer)
@@ -133,6 +159,36 @@ class TransactionalTransfers(Transfers):
         await client.run_program(asked, commit)
 
 
+class GroupTransfers(TransactionalTransfers):
+    """Transactions between the two accounts of one key group, which share their primaries.
+
+    It requires `minority`, a load with a seed, and a bucket type with `GROUP_SEPARATOR`.
+    """
+
+    def hash_of(self, key: str) -> int:
+        return hash_of(_group_of(key).encode())
+
+    def rename_keys_into_partitions(self, rng: Random, partitions: int) -> None:
+        super().rename_keys_into_partitions(rng, partitions)
+        self.keys = _accounts_in(self.keys)
+
+    def _select_accounts(self, counts: Mapping[str, int]) -> tuple[str, ...]:
+        groups = {_group_of(account): primaries for account, primaries in counts.items()}
+        return _accounts_in(select_in_proportion(groups, self._keys_max // len(_GROUP_ACCOUNTS)))
+
+    def _list_pairs(self) -> list[tuple[str, str]]:
+        pairs = super()._list_pairs()
+        return [(payer, payee) for payer, payee in pairs if _group_of(payer) == _group_of(payee)]
+
+
+def _group_of(account: str) -> str:
+    return account.partition(GROUP_SEPARATOR)[0]
+
+
+def _accounts_in(groups: Iterable[str]) -> tuple[str, ...]:
+    return tuple(f"{group}{GROUP_SEPARATOR}{name}" for group in groups for name in _GROUP_ACCOUNTS)
+
+
 class IndependentTransfers(Transfers):
     """A transfer reads and overwrites one account after the other, in a last-write-wins bucket.
 
@@ -146,6 +202,7 @@ class IndependentTransfers(Transfers):
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if self._is_busy:
+            client.history.skipped_steps += 1
             return
         self._is_busy = True
         try:

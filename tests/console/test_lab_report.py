@@ -63,7 +63,7 @@ async def test_terminal_page_and_json_show_the_same_summary(report, run_director
 
 async def test_every_percentage_has_its_sample_size(report):
     text = await report.locator("body").text_content()
-    assert re.findall(r".*\d%(?! \(\d+/\d+\)| of \d).*", text) == []
+    assert re.findall(r".*\d%(?! \(\d+/\d+(?: keys)?\)| of \d).*", text) == []
 
 
 async def test_tables_neither_wrap_their_figures_nor_scroll_on_a_laptop(report):

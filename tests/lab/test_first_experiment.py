@@ -64,7 +64,7 @@ def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
     assert trial.head.modes[0].bucket_type == "default"
     assert all(" ".join(row) in screen for row in table.rows)
     assert judgement.summary.conclusion in screen
-    assert "requests failed on the minority side." in screen
+    assert "The ring predicts 30% (6/20 keys) and 70% (14/20 keys)." in screen
     for row in judgement.findings.impact:
         served = sum(
             entry.headline_count.affected
@@ -108,14 +108,14 @@ def test_slow_preload_and_slow_replica_reads_still_give_a_result(tmp_path, monke
 
 
 def test_reduced_load_for_a_busy_machine_still_shows_the_trade_off(tmp_path, monkeypatch):
-    monkeypatch.setattr("chaos.experiments.catalogue.cap._PARTITION_S", 10)
+    monkeypatch.setattr("chaos.experiments.catalogue.cap._PARTITION_S", 9)
     monkeypatch.setattr(real_run, "read_machine_load", lambda: (23.0, 2))
     monkeypatch.setattr(simulated_run, "perform_trial", real_run._perform_on_this_machine)
     result = json.loads(simulate(tmp_path, status=0).read_text())
     assert "load average 23 on 2 cores" in result["caveat"]
     assert "only 25% of its usual load" in result["caveat"]
-    assert re.search(r"served all (9|10)\d requests, but", result["summary"]["conclusion"])
-    assert "requests failed on the minority side" in result["summary"]["conclusion"]
+    assert re.search(r"served all (8|9)\d requests, but", result["summary"]["conclusion"])
+    assert "on the minority side" in result["summary"]["conclusion"]
 
 
 def test_load_has_no_loss_stale_read_or_rejection_without_the_partition(tmp_path, monkeypatch):
@@ -135,7 +135,7 @@ def test_strict_writes_on_the_minority_side_fail_the_run_and_change_its_conclusi
         result = json.loads(simulate(tmp_path, status=1).read_text())
     verdicts = {rule["rule"]: rule["verdict"] for rule in result["findings"]["rules"]}
     assert verdicts[MINORITY_FAILS.name] == "fail"
-    assert "must fail on the minority side, but" in result["summary"]["conclusion"]
+    assert "succeeded without them" in result["summary"]["conclusion"]
 
 
 def test_default_bucket_that_loses_writes_fails_the_run(tmp_path, monkeypatch):

@@ -50,7 +50,7 @@ def test_sample_config_shows_which_types_stay_writable(tmp_path, monkeypatch):
     assert Path(replay_arguments(run)[3]).read_text() == SAMPLE.read_text()
 
 
-def test_conclusion_claims_only_the_keys_and_the_period_that_were_measured(tmp_path, monkeypatch):
+def test_conclusion_names_settings_that_fail_for_some_keys(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     config = tmp_path / "cluster.toml"
     config.write_text(
@@ -62,7 +62,7 @@ def test_conclusion_claims_only_the_keys_and_the_period_that_were_measured(tmp_p
     _, output = simulate(tmp_path, "run", "cap", "--config", str(config))
     words = " ".join(output.split())
     assert "Writable on both sides: default and everywhere." in words
-    assert "for keys with enough primaries on each: one-primary and no-stand-ins." in words
+    assert re.search(r"failed on the minority side: one-primary \S+ and no-stand-ins", words)
     assert "Stale reads during the partition: default" in words
 
 
@@ -89,9 +89,9 @@ def test_documented_file_gives_the_results_of_cap(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     page = (SAMPLE.parents[1] / "docs/learn/your-experiments.md").read_text()
     [text] = [block for block in re.findall(r"```toml\n(.*?)```", page, re.S) if "serial" in block]
-    assert "lasts_s = 10" in text
+    assert "lasts_s = 9" in text
     file = tmp_path / "mine.toml"
-    file.write_text("report = []\n" + text.replace("lasts_s = 10", "lasts_s = 3"))
+    file.write_text("report = []\n" + text.replace("lasts_s = 9", "lasts_s = 3"))
     runs = [
         simulate(tmp_path / kind, "run", name)[0] for kind, name in (("a", "cap"), ("b", str(file)))
     ]

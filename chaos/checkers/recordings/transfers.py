@@ -7,6 +7,8 @@ balances. Every account begins with a balance of 0, and may be overdrawn.
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Self
 
+from chaos.checkers.recordings.recording import Operation
+
 TRANSFERS: Final = "transfers"
 """The name of the workloads whose transfers are atomic."""
 
@@ -43,3 +45,13 @@ def format_balances(balances: Mapping[str, int]) -> tuple[str, ...]:
 def parse_balances(shown: Sequence[str]) -> dict[str, int]:
     """The inverse of `format_balances`."""
     return {account: int(balance) for account, balance in (text.split("=") for text in shown)}
+
+
+def keys_of(request: Operation) -> tuple[str, ...]:
+    """The keys that a request is known to have needed. A transfer or an audit has several."""
+    if request.workload not in TRANSFER_WORKLOADS:
+        return (request.key,)
+    if request.written:
+        transfer = Transfer.parse(request.written)
+        return transfer.payer, transfer.payee
+    return tuple(parse_balances(request.shown or ())) or (request.key,)

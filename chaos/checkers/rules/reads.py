@@ -11,6 +11,7 @@ from chaos.checkers.findings import Table
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.sessions import Guarantee, find_violations
 from chaos.checkers.rules.staleness import check_reads_for_staleness, staleness_by_mode
+from chaos.checkers.support.objects import select_plain_objects
 
 TITLE: Final = "Stale reads over the whole trial"
 
@@ -30,10 +31,9 @@ def tabulate_stale_reads(trials: Sequence[Trial]) -> Table | None:
 
 def _rows(trial: Trial) -> Iterator[dict[str, object]]:
     modes = trial.head.modes
-    kept = find_violations(trial.operations, modes)
-    for mode, found in staleness_by_mode(
-        check_reads_for_staleness(trial.operations, modes)
-    ).items():
+    operations = select_plain_objects(trial).operations
+    kept = find_violations(operations, modes)
+    for mode, found in staleness_by_mode(check_reads_for_staleness(operations, modes)).items():
         depths = {
             "median_writes_missed": found.writes_missed.median,
             "most": found.writes_missed.maximum,

@@ -139,6 +139,11 @@ def select_by_conflict_mode(trial: Trial, *kinds: Conflicts) -> Trial:
     return drop_buckets(trial, left_out)
 
 
+def select_plain_objects(trial: Trial) -> Trial:
+    """The trial with only the keys for which stale reads, lost writes and siblings are defined."""
+    return select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW, Conflicts.CONSISTENT)
+
+
 def drop_buckets(trial: Trial, left_out: set[str]) -> Trial:
     """A trial without these buckets."""
     if not left_out:

@@ -10,7 +10,7 @@ from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import fault_window
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import group_by_key
-from chaos.experiments.catalogue.halves import RACING_ADDS, plan_half_split
+from chaos.experiments.catalogue.halves import RACING_ADDS, RACING_ADDS_NOTE, plan_half_split
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.additions import (
     describe_mode,
@@ -108,6 +108,7 @@ class CartSplit(Experiment):
 
     id = "E8"
     name = "cart"
+    footnote = RACING_ADDS_NOTE
     hypothesis = (
         "Customers can always add to a cart, even during a network partition, and no added item"
         " is lost if concurrent carts are kept as siblings and merged. The trade-off is that a"

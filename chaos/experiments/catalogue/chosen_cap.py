@@ -19,7 +19,7 @@ from chaos.checkers.recordings.modes import BUCKET_TYPES, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Recording, Trial
 from chaos.checkers.recordings.windows import requests_in, whole_fault_window
 from chaos.checkers.support.messages import join_words
-from chaos.experiments.catalogue.cap import SIDES, CapTradeOff, plan_partition
+from chaos.experiments.catalogue.cap import CapTradeOff, plan_partition
 from chaos.experiments.chosen_quorums import ChosenQuorums
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
@@ -43,17 +43,11 @@ class ChosenCapTradeOff(Experiment):
     id = CapTradeOff.id
     name = CapTradeOff.name
     displayed_title = CapTradeOff.displayed_title
-    footnote = (
-        "Rows show N/R/W, the kind of quorum and the conflict policy. Each key has the largest"
-        " possible minority of its primaries on the minority side."
-    )
+    footnote = "Rows show N/R/W, the kind of quorum and the conflict policy."
     hypothesis = (
         "During a network partition, each setting either fails requests or returns stale reads."
     )
-    faults = (
-        "n1 and n2 are cut off from n3, n4 and n5. The load uses only keys with the largest"
-        " possible minority of their replicas on n1 and n2, such as one of three or two of five."
-    )
+    faults = CapTradeOff.faults
     must_hold = (
         "Only last write wins may lose an acknowledged write. Reads are never stale if their quorum"
         " shares a primary with every write quorum."
@@ -87,7 +81,7 @@ class ChosenCapTradeOff(Experiment):
                 check_predicted_availability([trial]),
             ]
         )
-        points = measure_impact_map(trial, "a partition, for keys mostly on the majority side")
+        points = measure_impact_map(trial, "network partition 2 | 3")
         return msgspec.structs.replace(found, impact_map=tuple(points))
 
 
@@ -97,20 +91,11 @@ def _describe_failures(trial: Trial) -> Iterator[Observation]:
     writes = [request for request in requests if request.is_write]
     reads = [request for request in requests if not request.is_write]
     writable = []
-    writable_by_placement = []
     for mode in trial.head.modes:
         counts = [_count_failures(writes, mode, side) for side in (MINORITY, MAJORITY)]
-        if not all(count.checked and not count.affected for count in counts):
-            continue
-        if _can_write_every_key_on_minority_side(mode):
+        if all(count.checked and not count.affected for count in counts):
             writable.append(_short_name(mode))
-        else:
-            writable_by_placement.append(_short_name(mode))
-    if writable or not writable_by_placement:
-        yield _list_modes("Writable on both sides", writable)
-    if writable_by_placement:
-        heading = "Writable on both sides only for keys with enough primaries on each"
-        yield _list_modes(heading, writable_by_placement)
+    yield _list_modes("Writable on both sides", writable)
     for action, sent in (("Writes", writes), ("Reads", reads)):
         for side in (MINORITY, MAJORITY):
             failing = [
@@ -120,12 +105,6 @@ def _describe_failures(trial: Trial) -> Iterator[Observation]:
             ]
             if failing:
                 yield _list_modes(f"{action} failed on the {side} side", failing)
-
-
-def _can_write_every_key_on_minority_side(mode: ConsistencyMode) -> bool:
-    """Whether even keys that the load omits have the primaries that a write needs on that side."""
-    needed = mode.pw if mode.sloppy else max(mode.pw, mode.w)
-    return needed <= max(0, mode.n - len(SIDES[MAJORITY]))
 
 
 def _describe_anomalies(trial: Trial) -> Iterator[Observation]:

@@ -66,6 +66,7 @@ class Deletes(Experiment):
 
     id = "E12"
     name = "deletes"
+    footnote = "The keys written during the split are selected to have a primary on both sides."
     hypothesis = (
         "A node that was down when a key was deleted still holds the old value. It must not"
         " resurrect the value, either when it restarts or after the tombstones are collected."

@@ -25,6 +25,8 @@ RACING_ADDS = LoadSpec(
 )
 """Concurrent writes that side A must keep as siblings without reaching any primary of their key."""
 
+RACING_ADDS_NOTE = "The racing additions use a key selected for its few primaries on side A."
+
 
 def split_in_halves(cut: str) -> Fault:
     """The split of n1 and n2 from the others; `cut` is a `CutKind`."""

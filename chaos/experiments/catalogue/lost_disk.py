@@ -133,6 +133,7 @@ class LostDisk(Experiment):
 
     id = "E11"
     name = "lost-disk"
+    footnote = "The keys that the killed node misses are selected from those that it stores."
     hypothesis = (
         "Replicas continuously compare hash trees. A node that lost its disk therefore recovers"
         " all of its data without any reads, and only keys that differ are transferred."

@@ -120,6 +120,7 @@ class QuorumIsNotAtomic(Experiment):
 
     id = "E19"
     name = "quorum-is-not-atomic"
+    footnote = f"Keys are selected: {FAR}, which receives the racing writes, is a primary of each."
     hypothesis = (
         "With a strict quorum of R=W=2 and N=3, a read returns every write acknowledged before it"
         " began. The store is still not linearizable: while a write is in flight, one reader may"

@@ -9,7 +9,7 @@ from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import fault_free_window, fault_window, requests_in
-from chaos.experiments.catalogue.halves import RACING_ADDS, SIDES, plan_half_split
+from chaos.experiments.catalogue.halves import RACING_ADDS, RACING_ADDS_NOTE, SIDES, plan_half_split
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import additions
 from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
@@ -123,6 +123,7 @@ class SiblingsOrClocks(Experiment):
 
     id = "E6"
     name = "siblings-or-clocks"
+    footnote = RACING_ADDS_NOTE
     hypothesis = (
         "Last write wins loses acknowledged additions to a set during a network partition and"
         " whenever two clients race, even with synchronized clocks. A perfect lock prevents the"

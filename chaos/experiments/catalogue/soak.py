@@ -13,7 +13,6 @@ from chaos.checkers.rules.convergence import measure_convergence_s
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import (
-    check_reads_for_staleness,
     staleness_by_mode,
     summarize_staleness,
 )
@@ -23,6 +22,7 @@ from chaos.checkers.support.objects import group_by_key
 from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw_rounds
 from chaos.experiments.experiment import Experiment, conclude_each_trial, conclude_from_all_trials
 from chaos.experiments.measurements.availability import unanswered_breaches
+from chaos.experiments.measurements.impact import check_reads
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan, clients_for_sides
 from chaos.experiments.trial.run_plan import run_plan
@@ -78,9 +78,7 @@ def measure_round(trial: Trial) -> Iterator[Finding]:
     """Check that the cluster recovered, and measure the round's availability and stale reads."""
     yield check_recovery(trial)
     yield Measurement("requests_answered_percent", percent_answered(trial.operations))
-    for mode, found in staleness_by_mode(
-        check_reads_for_staleness(trial.operations, trial.head.modes)
-    ).items():
+    for mode, found in staleness_by_mode(check_reads(trial)).items():
         yield Measurement("stale_reads_percent", found.percent, group=mode)
     if (lost := find_lost_updates(trial)).acked:
         yield Measurement("dropped_by_last_write_wins_percent", lost.lost_percent)
@@ -92,11 +90,7 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
     """Summarise all rounds: their faults, the nodes' repair counters, and the clients' load."""
     kinds = Counter(fault.kind for trial in trials for fault in trial.head.faults)
     asked = [op for trial in trials for op in trial.operations]
-    seen = [
-        read
-        for trial in trials
-        for read in check_reads_for_staleness(trial.operations, trial.head.modes)
-    ]
+    seen = [read for trial in trials for read in check_reads(trial)]
     yield make_observation(
         "The run injected {faults:fault} ({kinds}) in {rounds:round}. Overall, {answered_percent}"
         " of {requests:request} succeeded and {stale_percent} of {reads:read} were stale.",
@@ -160,6 +154,7 @@ class Soak(Experiment):
 
     id = "E27"
     name = "soak"
+    footnote = "To verify a clock fault, the lab also writes keys selected from those of that node."
     hypothesis = (
         "The store's guarantees hold under any combination of faults, and it recovers"
         " automatically once they end."

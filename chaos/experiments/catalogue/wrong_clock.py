@@ -94,6 +94,7 @@ class WrongClock(Experiment):
 
     id = "E9"
     name = "wrong-clock"
+    footnote = "Keys are selected: the node that receives a write is one of its primaries."
     hypothesis = (
         "Only last write wins depends on clocks. A write through a node with a slow clock loses"
         " to an earlier write that the node has not seen. Siblings do not lose writes, and the"

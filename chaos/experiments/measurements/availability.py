@@ -13,6 +13,7 @@ from chaos.checkers.predictions.availability import READ, WRITE, Reaches
 from chaos.checkers.recordings import windows
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.transfers import TRANSFER_WORKLOADS
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.objects import select_by_conflict_mode
 from chaos.report.times import percent_answered, quantile
@@ -140,6 +141,7 @@ def _row(
             if (op.mode, op.side) == group
             and op.action in ACTIONS[action]
             and workload in ("", op.workload)
+            and op.workload not in TRANSFER_WORKLOADS  # predictions are for single keys
         ]
 
     counted = asked(windows.steady_fault_window(trial, tail_s))

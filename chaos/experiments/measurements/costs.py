@@ -20,11 +20,10 @@ from chaos.checkers.recordings.windows import (
 from chaos.checkers.rules.staleness import reads_in_window
 from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.missed_writes import acknowledged_writes
-from chaos.checkers.support.objects import select_by_conflict_mode
+from chaos.checkers.support.objects import select_plain_objects
 from chaos.experiments.file_format import UNLIMITED, Quorum
 from chaos.experiments.measurements.availability import load_end_s
 from chaos.experiments.measurements.impact import (
-    PLAIN_OBJECTS,
     check_conflicts,
     check_reads,
     check_writes,
@@ -215,7 +214,7 @@ def _check_expectation(
 
 def _describe_unchecked_writes(trial: Trial, quorum: Quorum, cases: Sequence[_Case]) -> str:
     """A limit on lost writes holds only if the fate of every acknowledged write is known."""
-    writes = acknowledged_writes(select_by_conflict_mode(trial, *PLAIN_OBJECTS).operations)
+    writes = acknowledged_writes(select_plain_objects(trial).operations)
     unchecked = sum(write.mode == quorum.mode.name for write in writes) - len(cases)
     return f"{pluralize(unchecked, 'acknowledged write')} could not be checked" if unchecked else ""
 

@@ -5,7 +5,6 @@ The effects are failed requests, stale reads, lost writes, conflicts and the tim
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -29,14 +28,15 @@ from chaos.checkers.rules.staleness import ReadStaleness, check_reads_for_stalen
 from chaos.checkers.support import uncertainty
 from chaos.checkers.support.memo import cache_by_identity
 from chaos.checkers.support.missed_writes import acknowledged_writes
-from chaos.checkers.support.objects import key_histories, select_by_conflict_mode
+from chaos.checkers.support.objects import (
+    key_histories,
+    select_by_conflict_mode,
+    select_plain_objects,
+)
 from chaos.experiments.measurements.availability import load_end_s
 from chaos.report.recovery import measure_recovery
 from chaos.report.times import fault_spans, modes_of, requests_under_load
 from chaos.report.words import percent
-
-PLAIN_OBJECTS: Final = (Conflicts.SIBLINGS, Conflicts.LWW, Conflicts.CONSISTENT)
-"""The modes for which stale reads, lost writes and conflicts are counted."""
 
 
 def measure_impact(trial: Trial, *, after_from_s: float = 0.0) -> Iterator[ClientImpact]:
@@ -167,7 +167,7 @@ def _count(requests: Sequence[Operation], is_affected: Mapping[int, bool]) -> Pr
 
 def check_reads(trial: Trial) -> Sequence[ReadStaleness]:
     """Whether each successful read of a plain value was stale."""
-    values = select_by_conflict_mode(trial, *PLAIN_OBJECTS)
+    values = select_plain_objects(trial)
     return check_reads_for_staleness(values.operations, trial.head.modes)
 
 
@@ -181,7 +181,7 @@ def check_conflicts(trial: Trial) -> Mapping[int, bool]:
     from_s = spans[0].from_s if spans else 0.0
     return {
         op.index: _count_values(op) > 1
-        for op in requests_under_load(select_by_conflict_mode(trial, *PLAIN_OBJECTS))
+        for op in requests_under_load(select_plain_objects(trial))
         if op.action is Action.GET and op.shown is not None and op.returned_s >= from_s
     }
 
@@ -191,7 +191,7 @@ def count_most_siblings(trial: Trial, mode: str) -> int | None:
 
     A tombstone beside a value counts too. None if no plain value was observed.
     """
-    values = select_by_conflict_mode(trial, *PLAIN_OBJECTS)
+    values = select_plain_objects(trial)
     counts = [
         _count_values(op) for op in (*values.operations, *values.last_reads) if op.mode == mode
     ]

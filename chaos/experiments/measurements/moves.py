@@ -8,11 +8,12 @@ from chaos.checkers.findings import Finding, Measurement, Observation, Table, ma
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, whole_fault_window
-from chaos.checkers.rules.staleness import check_reads_for_staleness, reads_in_window
+from chaos.checkers.rules.staleness import reads_in_window
 from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.experiment import conclude_each_trial
 from chaos.experiments.measurements.availability import latency_quantile_ms, unanswered_breaches
+from chaos.experiments.measurements.impact import check_reads
 from chaos.report.times import percent_answered
 
 REBALANCING_COMPLETES: Final = Rule(
@@ -111,17 +112,20 @@ def _took_s(trial: Trial) -> float | None:
     return None if ordered_s is None or moved_s is None else moved_s - ordered_s
 
 
-def _stale(trial: Trial, window: Window, mode: str, side: str | None = None) -> int:
-    reads = reads_in_window(check_reads_for_staleness(trial.operations, trial.head.modes), *window)
-    return sum(read.is_stale for read in reads if read.mode == mode and side in (None, read.side))
+def _stale(trial: Trial, window: Window, mode: str, side: str | None = None) -> int | None:
+    """The number of stale reads; None if no read could be checked."""
+    reads = reads_in_window(check_reads(trial), *window)
+    checked = [read.is_stale for read in reads if read.mode == mode and side in (None, read.side)]
+    return sum(checked) if checked else None
 
 
 def _by_mode(trial: Trial, window: Window) -> Iterator[Observation]:
-    template = "With {mode}, {answered} of {sent} requests succeeded ({stale:stale read})."
     for mode in (mode.name for mode in trial.head.modes):
         if asked := [op for op in window.select(trial) if op.mode == mode]:
             answered = sum(op.is_answered for op in asked)
             stale = _stale(trial, window, mode)
+            template = "With {mode}, {answered} of {sent} requests succeeded"
+            template += "." if stale is None else " ({stale:stale read})."
             yield make_observation(
                 template, mode=mode, answered=answered, sent=len(asked), stale=stale
             )

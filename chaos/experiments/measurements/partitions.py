@@ -24,6 +24,7 @@ from chaos.checkers.rules.staleness import ReadStaleness
 from chaos.checkers.support.counters import counter_increase
 from chaos.experiments.experiment import conclude_each_trial, conclude_from_all_trials
 from chaos.experiments.measurements.availability import ACTIONS
+from chaos.experiments.measurements.impact import check_reads
 from chaos.report.times import percent_answered
 
 OPINIONS: Final = ("opinions_changed_total",)
@@ -107,13 +108,7 @@ def _tabulate_reads(title: str, trials: Sequence[Trial], reads: _ReadsByTrial) -
 
 
 def _check_reads(trial: Trial, window: Window | None) -> Sequence[ReadStaleness]:
-    return (
-        staleness.reads_in_window(
-            staleness.check_reads_for_staleness(trial.operations, trial.head.modes), *window
-        )
-        if window
-        else ()
-    )
+    return staleness.reads_in_window(check_reads(trial), *window) if window else ()
 
 
 def status_changes_per_minute(trial: Trial) -> float | None:

@@ -14,23 +14,23 @@ from chaos.checkers.findings import (
     make_observation,
 )
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_of_run
-from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
 from chaos.checkers.rules import coverage, health, lost_writes, reads, redis_clients, web_sessions
 from chaos.checkers.rules.last_write_wins import find_lost_updates
-from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.arrivals import describe_load_deviation
 from chaos.checkers.support.blind_spots import describe_busy_machine
 from chaos.checkers.support.messages import join_words
-from chaos.checkers.support.objects import select_by_conflict_mode
+from chaos.checkers.support.missed_writes import is_answered_read
+from chaos.checkers.support.objects import select_plain_objects
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.impact import measure_impact
+from chaos.experiments.measurements.impact import check_reads, measure_impact
 from chaos.experiments.measurements.latency import measure_latency
 from chaos.experiments.runner.simulated_run import find_real_requirement
 from chaos.faults.links import PAST, CutKind
 from chaos.report.recovery import measure_recovery
 from chaos.report.sentences import describe_comparison
 from chaos.report.summary import summarize_run
+from chaos.report.times import requests_under_load
 
 MEASUREMENTS_MATCH_PREDICTIONS: Final = Rule("measurements match the predictions", "prediction")
 PLANNED_LOAD_WAS_SENT: Final = Rule("the planned load was sent", "request")
@@ -215,18 +215,23 @@ def _notes(trial: Trial) -> Anomalies:
     overwritten = (
         index for lost in find_lost_updates(trial).lost_by_key.values() for index in lost
     )
-    values = select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
-    stale = {
-        read.operation
-        for read in check_reads_for_staleness(values, trial.head.modes)
-        if read.missed
-    }
-    of_redis = replace(redis_clients.select_redis_keys(trial), last_reads=())
-    stale |= {breach.read.index for breach in redis_clients.check(of_redis).breaches if breach.read}
     lost = lost_writes.find_lost_writes(trial).union(
         overwritten, (login.index for login in web_sessions.find_lost_logins(trial))
     )
-    return Anomalies(stale=frozenset(stale), lost=lost)
+    return Anomalies(stale=_find_stale_reads(trial), lost=lost)
+
+
+def _find_stale_reads(trial: Trial) -> frozenset[int] | Unknown | None:
+    """The indexes of the stale reads; None if the load has no reads that could be stale."""
+    of_redis = replace(redis_clients.select_redis_keys(trial), last_reads=())
+    requests = (*requests_under_load(select_plain_objects(trial)), *requests_under_load(of_redis))
+    if all(request.is_write for request in requests):
+        return None
+    if not any(map(is_answered_read, requests)):
+        return Unknown("no read succeeded")
+    stale = {read.operation for read in check_reads(trial) if read.is_stale}
+    stale |= {breach.read.index for breach in redis_clients.check(of_redis).breaches if breach.read}
+    return frozenset(stale)
 
 
 def _predictions(findings: Findings) -> Iterator[RuleOutcome]:

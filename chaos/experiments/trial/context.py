@@ -230,7 +230,9 @@ class TrialContext(Nemesis):
         finally:  # a trial that is cut short must still show whether the machine was too busy
             self.add_to_measurement("arrivals", load.sent)
             self.add_to_measurement("arrivals never sent", load.never_sent)
-            self.add_to_measurement("arrivals whose turn never came", load.overdue)
+            skipped = load.overdue + self.history.skipped_steps
+            self.history.skipped_steps = 0
+            self.add_to_measurement("arrivals whose turn never came", skipped)
             self.figures[LATE] = max(self.figures.get(LATE, 0.0), load.late_s_max)
 
     async def count_divergent_keys(self) -> int:

@@ -16,7 +16,7 @@ NODES: Final = ("n1", "n2", "n3", "n4", "n5")
 
 MINORITY: Final = "minority"
 MAJORITY: Final = "majority"
-"""The sides of a split, if the load uses only keys with most primaries on the larger side."""
+"""The smaller and the larger side of a split."""
 
 PARTITIONS: Final = 64
 

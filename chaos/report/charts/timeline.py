@@ -8,9 +8,10 @@ from matplotlib.axes import Axes
 from matplotlib.colors import to_hex
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
-from chaos.checkers.findings import Anomalies
+from chaos.checkers.findings import Anomalies, Unknown
 from chaos.checkers.recordings.recording import ClusterSample, Operation, Outcome, Trial
 from chaos.checkers.support.counters import hints_held
+from chaos.checkers.support.objects import select_plain_objects
 from chaos.report import style, times
 from chaos.report.charts.shading import make_fault_row, shade_faults
 from chaos.report.recovery import describe_recovery
@@ -287,7 +288,7 @@ def _sampled_row(
 
 
 def _rate_row(
-    trial: Trial, title: str, indexes: frozenset[int] | None, colour: str
+    trial: Trial, title: str, indexes: frozenset[int] | Unknown | None, colour: str
 ) -> TimeAxisPanel | None:
     """A panel of how many of the requests in `indexes` were sent per second.
 
@@ -295,6 +296,8 @@ def _rate_row(
     """
     if indexes is None or not times.requests_under_load(trial):
         return None
+    if isinstance(indexes, Unknown):
+        return TimeAxisPanel(title, _CURVE_IN, lambda axes: _no_curve(axes, trial, indexes))
     bins = times.make_bins(times.trial_end_s(trial))
     counts = [0] * bins.count
     for operation in times.requests_under_load(trial):
@@ -307,7 +310,7 @@ def _rate_row(
 def _siblings_row(trial: Trial) -> TimeAxisPanel | None:
     bins = times.make_bins(times.trial_end_s(trial))
     most: list[int] = [0] * bins.count
-    for operation in times.requests_under_load(trial):
+    for operation in times.requests_under_load(select_plain_objects(trial)):
         index = bins.index(operation.returned_s)
         most[index] = max(most[index], len(operation.shown or ()))
     if max(most) < 2:
@@ -320,6 +323,13 @@ def _binned_row(
 ) -> TimeAxisPanel:
     points = [(bin_ * bins.step_s, value) for bin_, value in enumerate([*values, values[-1]])]
     return TimeAxisPanel(title, _CURVE_IN, lambda axes: _curve(axes, trial, points, colour))
+
+
+def _no_curve(axes: Axes, trial: Trial, unknown: Unknown) -> None:
+    axes.set_yticks([])
+    shade_faults(axes, trial)
+    texts = (f"{unknown}:", unknown.reason)
+    style.add_legend(axes, [LegendLine(text, ink=style.MUTED) for text in texts])
 
 
 def _curve(

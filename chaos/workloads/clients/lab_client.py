@@ -98,12 +98,14 @@ class RequestLog:
         clock_s: seconds since the trial began.
         lists: the key listings that were received completely.
         acknowledged: an event that each acknowledged write sets; a waiter clears it first.
+        skipped_steps: the workload steps that sent nothing, because their keys were busy.
     """
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self.clock_s = clock_s
         self.lists: list[KeyList] = []
         self.acknowledged = asyncio.Event()
+        self.skipped_steps = 0
         self._operations: list[Operation] = []
         self._under_way: set[int] = set()
         self._writes = Counter[str]()

@@ -12,7 +12,8 @@ from chaos.clusters.cluster import OLD_DISKS_REFUSED
 from chaos.errors import SettingError
 from chaos.experiments import file_format
 from chaos.experiments.catalogue import index
-from chaos.experiments.file_format import TEMPLATE
+from chaos.experiments.file_format import TEMPLATE, validate_file
+from chaos.experiments.from_file import build_experiment
 from chaos.experiments.runner.files import read_experiment
 from chaos.faults.schedule import KillTrigger
 from tests.unit.chaos.checkers.histories import HistoryBuilder, fault
@@ -221,3 +222,11 @@ def test_old_disk_fault_passes_only_if_node_rejects_the_disk(read, refusals, ver
 def test_expectations_are_checked_even_if_report_list_is_empty(read):
     trial = HistoryBuilder(head={"faults": (fault("cut", 1.0, 5.0, "n1->n3"),)}).trial()
     assert len(read(f"report = []\n{TEMPLATE}").conclude(recording(trial)).rules) == 5
+
+
+@pytest.mark.parametrize("placement", ["any", "proportional", "minority"])
+def test_report_says_whether_keys_are_selected(placement):
+    load = {"workload": "serial-updates", "placement": placement, "keys": 16}
+    file = validate_file({"faults": [{"fault": "split n1,n2"}], "quorums": [{}], "load": load})
+    footnote = build_experiment(file, name="mine").footnote
+    assert ("Keys are selected" in footnote) == (placement == "minority")

@@ -17,6 +17,7 @@ from chaos.checkers.findings import (
     RequestDiagram,
     StalenessCurve,
     StalenessPoint,
+    Unknown,
 )
 from chaos.checkers.recordings.recording import (
     ClusterSample,
@@ -103,6 +104,14 @@ def test_timeline_has_row_per_side_and_metric() -> None:
         "Maximum siblings per response",
         "Links without replies (n1>n2: requests from n1 to n2)",
     ]
+
+
+def test_timeline_shows_unobserved_stale_reads_as_not_known() -> None:
+    chart = draw_timeline(TRIAL, Anomalies(stale=Unknown("no read succeeded")))
+    row = chart.figure.axes[titles(chart).index("Stale reads per second")]
+    texts = " ".join(text.get_text() for text in row.findobj(Text))
+    assert "not known" in texts
+    assert "none seen" not in texts
 
 
 def test_timeline_omits_rows_without_data() -> None:

@@ -10,6 +10,7 @@ from chaos.checkers.findings import (
     Findings,
     Measurement,
     RunJudgement,
+    Unknown,
     make_observation,
 )
 from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, verdict_of_run
@@ -371,8 +372,17 @@ def test_anomalies_include_lww_losses() -> None:
     assert find_anomalies(recording(history.trial()))["t"].lost == frozenset({loser.index})
 
 
+def test_stale_reads_are_not_known_if_no_read_succeeded() -> None:
+    history = HistoryBuilder()
+    history.read(outcome=Outcome.FAIL)
+    assert isinstance(find_anomalies(recording(history.trial()))["t"].stale, Unknown)
+
+
 def test_healthy_trial_has_no_anomalies() -> None:
-    noted = find_anomalies(recording(healthy()))["t"]
+    history = HistoryBuilder()
+    history.read(write := history.write("x"))
+    history.ends(write)
+    noted = find_anomalies(recording(history.trial()))["t"]
     assert (noted.stale, noted.lost) == (frozenset(), frozenset())
 
 
