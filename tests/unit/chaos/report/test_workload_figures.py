@@ -41,7 +41,7 @@ def trial_whose_read_misses_a_write(mode, workload):
 def test_stale_reads_and_siblings_are_shown_only_for_plain_objects(mode, workload, applies):
     trial = trial_whose_read_misses_a_write(mode, workload)
     chart = draw_timeline(trial, find_anomalies(recording(trial))[trial.name])
-    titles = " ".join(axes.get_title(loc="left") for axes in chart.figure.axes)
+    titles = " ".join(axes.get_title() for axes in chart.figure.axes)
     assert ("Stale reads" in titles) == applies
     assert ("siblings" in titles) == applies
     assert bool(tabulate_stale_reads([trial])) == applies
