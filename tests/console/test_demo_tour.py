@@ -13,6 +13,10 @@ from tests.support.processes import free_base_port
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
 
 RESTORE = "Restore this step"
+TIME_OUT_BODIES = """() => {
+    const start = stream => stream.error(new DOMException("signal timed out", "TimeoutError"));
+    window.fetch = async () => new Response(new ReadableStream({ start }));
+}"""
 on_three_nodes = pytest.mark.parametrize("demo", [3], indirect=True, scope="module")
 on_five_nodes = pytest.mark.parametrize("demo", [5], indirect=True, scope="module")
 
@@ -32,7 +36,7 @@ async def tab(page, demo):
     await tab.open()
     yield tab
     await tab.leave()
-    assert tab.errors == []
+    assert [error for error in tab.errors if not any(part in error for part in tab.excused)] == []
 
 
 async def take_steps(tab, first, last):
@@ -144,3 +148,38 @@ async def test_gossip_caption_waits_until_the_reports_show_the_new_change(tab):
     await tab.page.unroute_all(behavior="wait")
     await tab.shows("4/14", ".caption")
     await tab.shows("has not reached n1 and n2", ".caption")
+
+
+async def state_without_report(tab, absence):
+    state = await (await tab.page.request.get(f"{tab.url}/page/state")).json()
+    state["nodes"]["n2"] |= {"report": None, "absence": absence}
+    return state
+
+
+@on_three_nodes
+async def test_click_takes_effect_after_a_node_has_been_checked(tab):
+    await take_steps(tab, 1, 1)
+    await tab.can("/page/state", await state_without_report(tab, "being checked"))
+    await tab.shows("n2 being checked", "h1")
+    await tab.click("Add jam")
+    for _ in range(5):
+        await tab.page.wait_for_event("response", lambda one: one.url.endswith("/page/state"))
+    await tab.page.unroute_all(behavior="wait")
+    await tab.shows("2/14 Ann added jam", ".caption")
+
+
+@on_three_nodes
+async def test_interrupted_replay_keeps_the_step_to_restore(tab):
+    tab.excused = ["ERR_FAILED"]
+    await take_steps(tab, 1, 3)
+    await tab.do("Heal")
+    await tab.page.route("**/verbs", lambda route: route.abort(), times=1)
+    await tab.do(RESTORE)
+    await restore(tab, "interrupted", "3/14 The network is partitioned")
+
+
+@on_three_nodes
+async def test_state_that_times_out_in_its_body_is_reported_in_plain_words(tab):
+    await tab.page.evaluate(TIME_OUT_BODIES)
+    await tab.do("Start the tour")
+    await tab.shows("The demo did not respond", ".terminal .failed")

@@ -7,8 +7,12 @@ import { readJson, url } from "../console/lib/http.js";
 const STATE = "/page/state";
 const COMMAND_MS_MAX = 180_000;
 const REQUESTS_KEPT = 20;
+const POLL_MS_MAX = 5000;
 const SETTLE_MS_MAX = 5000;
+const LATE_REPORT_MS_MAX = 30_000;
 const SETTLE_POLL_MS = 100;
+
+const NO_RESPONSE = "The demo did not respond. Check that it is still running.";
 
 const keptObjects = {};
 
@@ -26,24 +30,33 @@ let newest = { number: 0 };
 const lastGet = kept("lastGet", {});
 
 /** Fetch the state of the cluster. A slow response never replaces that of a later request. */
-export async function observe() {
+export async function observe(timeoutMs = COMMAND_MS_MAX) {
   const number = ++observations;
-  const state = await readJson(STATE, 5000);
+  const state = await readJson(STATE, timeoutMs).catch((error) => {
+    throw error.status ? error : new Error(NO_RESPONSE);
+  });
   if (number > newest.number) newest = { number, state };
   return newest.state;
 }
 
-/** The nodes' reports lag behind a command. Wait for a few seconds at most until they show it. */
+/**
+ * The nodes' reports lag behind a command. Wait for a few seconds at most until they show it, and
+ * for longer while a running node has no report. Returns the last state.
+ */
 export async function observeUntil(isShown) {
-  const deadlineMs = performance.now() + SETTLE_MS_MAX;
-  while (!isShown(await observe()) && performance.now() < deadlineMs) {
+  const startMs = performance.now();
+  while (true) {
+    const state = await observe();
+    const isLate = Object.values(state.nodes).some((one) => one.state === "serving" && !one.report);
+    const waitMsMax = isLate ? LATE_REPORT_MS_MAX : SETTLE_MS_MAX;
+    if (isShown(state) || performance.now() - startMs >= waitMsMax) return state;
     await new Promise((resolve) => setTimeout(resolve, SETTLE_POLL_MS));
   }
 }
 
 /** The newest `state` of the cluster, and the `error` of the last poll. */
 export function poll() {
-  const { error } = answer(STATE, { everyS: 0.4, load: observe });
+  const { error } = answer(STATE, { everyS: 0.4, load: () => observe(POLL_MS_MAX) });
   return { state: newest.state, error };
 }
 
@@ -53,15 +66,14 @@ export const pathOf = ({ consistent, bucket, key }) => JSON.stringify([!!consist
 export const contextOf = (name) => (lastGet.path === pathOf(name) ? lastGet.context : null);
 
 async function post(path, body) {
+  const fail = () => Promise.reject(new Error(NO_RESPONSE));
   const response = await fetch(url(path), {
     method: "POST",
     headers: { "Content-Type": "application/json" },
     body: JSON.stringify(body),
     signal: AbortSignal.timeout(COMMAND_MS_MAX),
-  }).catch(() => {
-    throw new Error("The demo did not respond. Check that it is still running.");
-  });
-  const answered = await response.json();
+  }).catch(fail);
+  const answered = await response.json().catch(fail);
   if (!response.ok) throw new Error(answered.error);
   return answered;
 }
