@@ -11,7 +11,7 @@ from playwright.async_api import expect
 
 from chaos.demo.server import start_demo
 from chaos.testing.control.verbs import run_verb
-from tests.console.browser import Tab
+from tests.console.browser import WAIT_MS, Tab
 from tests.support.processes import free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
@@ -166,6 +166,30 @@ async def test_pane_catches_up_after_its_node_restarts(tab, demo):
     await run_verb(demo.cluster, ["start"])
     await expect(pane.status).to_have_text("Connected.")
     await expect(pane.row("figs")).to_have_count(0)
+
+
+async def test_pane_of_a_paused_node_is_disconnected(tab, demo):
+    pane = Pane(tab.page)
+    await tab.page.clock.install(time=0)
+    await tab.page.clock.pause_at(60)  # so that the client's own silence timer cannot notice
+    await tab.page.goto(f"{tab.url}/list/n2")
+    await expect(pane.status).to_have_text("Connected.")
+    await run_verb(demo.cluster, ["pause", "n2"])
+    try:
+        await expect(pane.status).to_contain_text("Disconnected")
+    finally:
+        await run_verb(demo.cluster, ["start"])
+
+
+async def test_write_is_shown_until_its_response_arrives(tab, scripted):
+    held = asyncio.Queue()
+    await tab.page.route("**/keys/*timeout=*", held.put_nowait, times=1)
+    await tab.page.get_by_label("New item").fill("tea")
+    await tab.click("Add")
+    await tab.shows("Saving the change to “tea”", "#pending")
+    tab.excused = ["400"]
+    await (await asyncio.wait_for(held.get(), WAIT_MS / 1000)).fulfill(status=400)
+    await expect(tab.page.locator("#pending")).to_be_empty()
 
 
 async def test_pane_of_a_stopped_node_names_the_remedy(tab, demo):

@@ -5,7 +5,7 @@ one forwarded port is enough for a remote demo. Only the list's bucket can be re
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import quote
@@ -17,6 +17,7 @@ from chaos.clusters.control import ClusterControl
 from chaos.clusters.real.conflicts import LIST_BUCKET
 from chaos.demo.responses import HEADERS
 from chaos.errors import SettingError
+from dynamo.local.node_process import ProcessState
 
 BUCKET: Final = LIST_BUCKET
 BUCKET_PATH: Final = f"/buckets/{BUCKET}"
@@ -71,11 +72,17 @@ class NodeForwarder:
             ) as reply:
                 headers = HEADERS | _forwarded(reply.headers)
                 if endpoint == "watch" and reply.ok:
-                    return await _stream_events(reply, request, headers)
+                    return await _stream_events(
+                        reply, request, headers, lambda: self._is_paused(node)
+                    )
                 return web.Response(body=await reply.read(), status=reply.status, headers=headers)
         except (aiohttp.ClientError, TimeoutError) as error:
             message = f"{node} did not respond; if it is stopped, run `dynamo demo start {node}`"
             raise web.HTTPServiceUnavailable(text=message, headers=HEADERS) from error
+
+    def _is_paused(self, node: str) -> bool:
+        process = self._cluster.nodes.get(node)
+        return process is not None and process.state is ProcessState.PAUSED
 
 
 def _forwarded(headers: Mapping[str, str]) -> dict[str, str]:
@@ -84,14 +91,20 @@ def _forwarded(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 async def _stream_events(
-    reply: aiohttp.ClientResponse, request: web.Request, headers: Mapping[str, str]
+    reply: aiohttp.ClientResponse,
+    request: web.Request,
+    headers: Mapping[str, str],
+    is_paused: Callable[[], bool],
 ) -> web.StreamResponse:
-    """Copy events until the node or the browser closes its connection."""
+    """Copy events until the node or the browser closes its connection, or the node is paused.
+
+    A paused node keeps its connection open, so the page would notice only after 20 s of silence.
+    """
     response = web.StreamResponse(headers=headers)
     with suppress(aiohttp.ClientError, ConnectionError, TimeoutError):
         await response.prepare(request)
         # aiohttp does not cancel a handler whose client has left.
-        while request.transport and not reply.content.at_eof():
+        while request.transport and not reply.content.at_eof() and not is_paused():
             try:
                 async with asyncio.timeout(_DISCONNECT_POLL_S):
                     chunk = await reply.content.readany()
