@@ -9,6 +9,7 @@ from tests.console.browser import Tab
 FULL_HD = {"width": 1920, "height": 1080}
 LAPTOP = {"width": 1366, "height": 768}
 SMALL = {"width": 1280, "height": 720}
+PHONE = {"width": 390, "height": 844}
 _IN_FAULT_MENU = re.compile(r"(?:kill|pause|wipe|fill-disk|throttle|delay|heal \S+) (n\d+)")
 
 

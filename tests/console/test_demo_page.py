@@ -29,7 +29,7 @@ from chaos.faults.fault import Fault
 from chaos.faults.switches import MECHANISMS
 from tests.console import demo_scenes
 from tests.console.accessibility import CHECK, WCAG
-from tests.console.demo_tab import FULL_HD, LAPTOP, SMALL, DemoTab
+from tests.console.demo_tab import FULL_HD, LAPTOP, PHONE, SMALL, DemoTab
 from tests.support.processes import free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
@@ -38,6 +38,13 @@ SIDES = ["n1", "n2"], ["n3", "n4", "n5"]
 OVERFLOWING = """all => all
     .filter(one => one.scrollHeight > one.clientHeight + 1 || one.scrollWidth > one.clientWidth + 1)
     .map(one => one.className || one.tagName)"""
+
+LINES_OF_FIRST_WORD = """all => all.map(heading => {
+    const word = new Range();
+    word.setStart(heading.firstChild, 0);
+    word.setEnd(heading.firstChild, heading.firstChild.data.indexOf(" "));
+    return word.getClientRects().length;
+})"""
 
 COVERED_LABELS = """all => all.filter(text => {
     text.closest("svg").style.pointerEvents = "all";
@@ -430,6 +437,19 @@ async def test_put_after_a_miss_or_a_failed_get_does_not_reuse_an_older_context(
     assert await tab.page.locator(".rows").evaluate_all(OVERFLOWING) == []
     await tab.send("Put", "n2", value="oil")
     await tab.shows("Not sent: n2 is not accepting connections", ".terminal")
+
+
+async def test_phone_shows_whole_headings_and_all_fault_buttons(tab):
+    await tab.page.set_viewport_size(PHONE)
+    await watch_new_key(tab, "phone")
+    await tab.send("Put", "n1", value="jam, milk, tea and a long list of other things")
+    await tab.do("Split", "kill n2")
+    assert await tab.page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
+    assert await tab.page.locator(".rows, .sides").evaluate_all(OVERFLOWING) == []
+    assert await tab.page.locator(".titles h3").evaluate_all(LINES_OF_FIRST_WORD) == [1, 1, 1]
+    await tab.click("Faults of n5")
+    menu = await tab.page.locator("#faults-n5").bounding_box()
+    assert 0 <= menu["x"] <= PHONE["width"] - menu["width"]
 
 
 async def test_healing_a_disk_keeps_the_partition(tab, demo):
