@@ -66,6 +66,11 @@ Hints and tombstones are not cached, because scripts wait for them to be gone.
 COMPARISON_S_MAX: Final = 20.0
 
 
+def _is_incomplete_comparison(report: object) -> bool:
+    """A reachable node may have been slow or still starting, which the cache key does not cover."""
+    return isinstance(report, ComparisonCounts) and report.incomplete > 0
+
+
 class AdminReports:
     """The reports of one node.
 
@@ -115,7 +120,10 @@ class AdminReports:
         )
         for name, fresh_s in FRESH_S.items():
             self.cluster_reports[name] = SingleFlight(
-                self.cluster_reports[name], fresh_s, reports.cluster_state_cache_key
+                self.cluster_reports[name],
+                fresh_s,
+                reports.cluster_state_cache_key,
+                _is_incomplete_comparison,
             ).get
 
     async def cluster_report(self, name: str, names: NameFilter) -> object:

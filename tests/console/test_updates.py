@@ -75,3 +75,17 @@ async def test_page_reports_unreachable_node_and_proxy_rejection(tab):
     await tab.can("/admin/health", "no", status=403)
     await page.clock.fast_forward(2000)
     await tab.shows("do not have permission", "h1")
+
+
+async def test_overview_of_a_starting_cluster_is_consistent_and_catches_up(tab, client):
+    health = await client.health()
+    counts = {"at_ms": health["at_ms"], "equal": 6, "incomplete": 58, "different": 0}
+    health["nodes"][0]["vitals"]["unreached"] = ["n2", "n4"]
+    await tab.can("/admin/health", health)
+    await tab.can("/admin/comparison", counts)
+    await tab.open("overview")
+    await tab.shows("4 of 4 nodes are running, but some cannot reach each other")
+    await tab.shows("Only 6 of 64")
+    await tab.can("/admin/comparison", counts | {"equal": 64, "incomplete": 0})
+    await tab.page.clock.fast_forward(3000)
+    await tab.shows("All replicas are in sync")

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,7 @@ from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.reports.divergence import ComparisonCounts
 from dynamo.core.reports.history import STEPS
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
@@ -275,3 +277,17 @@ def test_raising_n_val_adds_no_live_replicas_until_placement_changes(bucket):
         assert after.replicas == before.replicas
 
     in_world(1, WorldOptions(nodes=4), scenario, excused=["a fact could not be written down"])
+
+
+def test_only_an_incomplete_comparison_is_repeated_soon(monkeypatch):
+    counts = [ComparisonCounts(at_ms=0, equal=32 - n, incomplete=n, different=0) for n in (9, 0)]
+    monkeypatch.setattr("dynamo.api.admin.count_compared_partitions", Mock(side_effect=counts))
+
+    async def scenario(world):
+        await world.start_all()
+        for incomplete in (9, 0, 0):
+            found = await world.ask("n1", lambda api: api.admin.cluster_reports["comparison"]())
+            assert found.incomplete == incomplete
+            await asyncio.sleep(3)
+
+    in_world(1, WorldOptions(nodes=3), scenario)

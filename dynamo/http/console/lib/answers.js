@@ -11,21 +11,23 @@ const entries = new Map();
 /**
  * The cached state of a path: `{ data, error, receivedMs }`. After an error, `data` keeps its last
  * value, unless access is denied. The path is fetched again after `everyS`, or when `stamp` changes.
+ * `retryS(data)` can shorten the wait after a response that is likely to improve.
  */
-export function answer(path, { everyS = Infinity, stamp, load = readJson } = {}) {
+export function answer(path, { everyS = Infinity, stamp, load = readJson, retryS } = {}) {
   if (!entries.has(path)) entries.set(path, { dueMs: 0 });
   const entry = entries.get(path);
   entry.isShown = true;
   if (!entry.isAsked && (performance.now() >= entry.dueMs || entry.stamp !== stamp)) {
     Object.assign(entry, { isAsked: true, stamp, dueMs: performance.now() + 1000 * everyS });
-    fill(entry, load(path));
+    fill(entry, load(path), retryS);
   }
   return entry;
 }
 
-async function fill(entry, loading) {
+async function fill(entry, loading, retryS = () => Infinity) {
   try {
     Object.assign(entry, { data: await loading, error: null, receivedMs: performance.now() });
+    entry.dueMs = Math.min(entry.dueMs, entry.receivedMs + 1000 * retryS(entry.data));
   } catch (error) {
     entry.error = error;
     if (error.status === 403) entry.data = undefined;
@@ -48,6 +50,11 @@ export function whileShown(id, start) {
 
 export function askAgain(path) {
   if (entries.has(path)) entries.get(path).dueMs = 0;
+  redraw();
+}
+
+export function askAllAgain() {
+  for (const entry of entries.values()) if (!entry.controller) entry.dueMs = 0;
   redraw();
 }
 

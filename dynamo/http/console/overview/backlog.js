@@ -6,6 +6,7 @@ import { clock, duration, listed, many, number, size, sum } from "../lib/format.
 import { card, facts, isolated, meter, prose, without } from "../lib/widgets.js";
 
 const ROWS_MAX = 6;
+const INCOMPLETE_RETRY_S = 3;
 
 const SETTLING = "Waiting for older messages to expire";
 
@@ -13,10 +14,13 @@ export function backlog(health, silent) {
   const heard = health.nodes.filter((one) => one.vitals);
   // A rebalance spans many epochs, and comparing all replicas in each one would slow it down.
   const stamp = health.moving.partitions ? "moving" : topology(health);
+  // A node may have been slow or still starting during the comparison.
+  const mayComplete = !health.moving.partitions && !health.verdict.away.length;
+  const retryS = ({ incomplete }) => (incomplete && mayComplete ? INCOMPLETE_RETRY_S : Infinity);
   return h(
     "div.thirds",
     isolated("Hints", () => h("section", hints(heard, silent, health.verdict.stale_reads))),
-    card("Replicas", answer("/admin/comparison", { everyS: 60, stamp }), (data) =>
+    card("Replicas", answer("/admin/comparison", { everyS: 60, stamp, retryS }), (data) =>
       repair(data, heard, silent),
     ),
     card("Tombstones", answer("/admin/each/tombstones", { everyS: 15, stamp }), (data) =>

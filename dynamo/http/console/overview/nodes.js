@@ -49,7 +49,7 @@ export function nodeTable(health) {
   };
   return h(
     "section",
-    heading(title(nodes.length - verdict.away.length, nodes.length), [
+    heading(title(nodes, verdict), [
       `Feature level ${health.level}. `,
       "Metrics cover the last minute.",
     ]),
@@ -90,7 +90,12 @@ export function nodeTable(health) {
   );
 }
 
-function title(up, all) {
+function title(nodes, { away }) {
+  const all = nodes.length;
+  const up = all - away.length;
+  const unreached = nodes.flatMap((one) => one.vitals?.unreached ?? []);
+  if (unreached.some((node) => !away.includes(node)))
+    return `${up} of ${all} nodes are running, but some cannot reach each other`;
   if (up < all) return `${up} of ${all} nodes ${up === 1 ? "is" : "are"} up`;
   return all === 1 ? "1 node is up" : `All ${all} nodes are up`;
 }

@@ -29,3 +29,20 @@ async def test_cancelled_caller_does_not_affect_other_callers():
     first.cancel()
     ready.set()
     assert await second is True
+
+
+async def test_provisional_results_expire_early_with_a_backoff(monkeypatch):
+    made_at_s = []
+    now_s = 0
+
+    async def make():
+        made_at_s.append(now_s)
+        return now_s
+
+    shared = SingleFlight(make, 20, int, is_provisional=lambda at_s: at_s != 70)
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncio.get_running_loop(), "time", lambda: now_s)
+        while now_s < 95:
+            await shared.get()
+            now_s += 1
+    assert made_at_s == [0, 2, 6, 14, 30, 50, 70, 90, 92]
