@@ -7,6 +7,8 @@ import pytest
 from playwright.async_api import expect
 
 from dynamo import Put
+from dynamo.errors import QuorumError
+from dynamo.http.quorum_texts import quorum_explanation
 from tests.console.browser import WAIT_MS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
@@ -55,8 +57,62 @@ async def test_conflicts_are_found_from_the_overview_and_resolved(tab, client):
         await tab.confirm("Store")
         await page.go_back()
         await expect(page.locator(".found").get_by_text("resolved")).to_have_count(resolved)
+        await tab.shows(f"Resolved {resolved} of 2 conflicts")
     await tab.click("Search again")
     await tab.shows("No conflicts in bucket orders")
+
+
+@pytest.mark.parametrize("detour", ["overview", "keys", "keys/fruit/apple", None])
+async def test_reopened_search_finds_a_new_conflict(tab, shop, detour):
+    name = f"reopened-{detour}".replace("/", "-")
+    await shop(name).put("k", b"one")
+    await search_conflicts(tab, f"shop/{name}/*")
+    await tab.shows("No conflicts")
+    await shop(name).put("k", b"two")
+    if detour:
+        await tab.open(detour)
+        await tab.open("keys/conflicts")
+    else:
+        await tab.click("Look up")
+    await tab.shows("Found 1 conflict")
+
+
+async def test_key_page_leads_back_to_the_search_and_the_bucket(tab, shop):
+    page = tab.page
+    for key in ("torn", "torn", "whole"):
+        await shop("back").put(key, b"x")
+    await search_conflicts(tab, "shop/back/t*")
+    await page.get_by_role("link", name="torn").click()
+    await page.get_by_role("link", name="Back to the search").click()
+    await tab.shows("Found 1 conflict")
+    await page.get_by_role("link", name="torn").click()
+    await tab.click("All keys in bucket back")
+    await expect(page.locator(".found tbody th")).to_have_text(["torn", "whole"])
+    await page.get_by_role("link", name="whole").click()
+    await tab.shows("has one value", "h1")
+    await page.get_by_role("link", name="Keys", exact=True).click()
+    await tab.shows("2 keys in bucket back")
+
+
+async def test_errors_omit_advice_that_needs_a_query_parameter(tab):
+    tab.excused = ["503"]
+    advice = quorum_explanation(
+        QuorumError("R", needed=2, got=1, definite=True),
+        {"r", "allow_partial", "sloppy_condition"},
+        is_consistent=False,
+        is_read=True,
+        is_strict_condition=True,
+        weaker={"r": 1},
+    )
+    for response in (
+        {"status": 503, "body": "R-value unsatisfied", "headers": {"X-Dynamo-Explanation": advice}},
+        {"json": {"results": [{"key": "apple", "error": "unsatisfied", "explanation": advice}]}},
+    ):
+        await tab.page.goto("about:blank")
+        await tab.page.route(RANGE, lambda route, _, response=response: route.fulfill(**response))
+        await search_conflicts(tab, "fruit/*")
+        await tab.shows("retry when more nodes are reachable", ".wide")
+        assert "=" not in await tab.page.locator(".wide").inner_text()
 
 
 async def test_conflicts_are_paged_and_narrowed_by_prefix(tab, shop):

@@ -85,3 +85,62 @@ async def test_input_of_an_operation_survives_navigation(tab, client):
     await tab.open("keys")
     await tab.page.locator(".drafts").get_by_role("link", name="guests/b/k").click()
     await expect(field).to_have_value("ann")
+    await field.fill("")
+    await expect(tab.page.locator(".drafts")).to_have_count(0)
+
+
+async def begin_edit(tab, key, text):
+    await tab.open(f"keys/shop/drafts/{key}")
+    await tab.page.get_by_text("Edit or delete").click()
+    await tab.page.get_by_label("New value").fill(text)
+    await tab.shows("Not stored yet", ".drafts")
+
+
+async def test_undone_edit_leaves_no_draft_and_keeps_the_editor_open(tab, drafts):
+    await drafts.put("undone", b"milk\r\ntea", content_type=TEXT)
+    await begin_edit(tab, "undone", "milk\nteas")
+    await tab.page.keyboard.press("Backspace")
+    await expect(tab.page.locator(".drafts")).to_have_count(0)
+    await tab.page.keyboard.type("!")
+    await expect(tab.page.get_by_label("New value")).to_have_value("milk\ntea!")
+
+
+@pytest.mark.parametrize("is_delivered", [True, False])
+async def test_write_without_a_response_is_recognized_by_its_value(tab, drafts, is_delivered):
+    tab.excused = ["ERR_FAILED"]
+    key = f"lost-{is_delivered}"
+
+    async def lose_response(route):
+        if is_delivered:
+            await route.fetch()
+        else:
+            await drafts.put(key, b"hers", content_type=TEXT)
+        await route.abort()
+
+    await drafts.put(key, b"old", content_type=TEXT)
+    await begin_edit(tab, key, "mine")
+    await tab.page.route(f"**/keys/{key}?*", lose_response)
+    await tab.click("Replace value…")
+    await tab.click("Store")
+    await tab.shows("outcome is unknown", "dialog")
+    await tab.click("Close")
+    await tab.shows("Your write took effect" if is_delivered else "This may be your own write")
+    await expect(tab.page.locator(".drafts, .newer")).to_have_count(0 if is_delivered else 2)
+
+
+async def test_key_that_expires_during_an_edit_is_not_reported_as_changed(tab, drafts):
+    await drafts.put("expiring", b"old", content_type=TEXT, ttl_s=7000)
+    await begin_edit(tab, "expiring", "mine")
+    await drafts.touch("expiring", ttl_s=0.001)
+    await tab.shows("Expired while you were editing", ".newer")
+
+
+async def test_rejected_content_type_is_not_reported_as_possibly_stored(tab, drafts):
+    tab.excused = ["415"]
+    await drafts.put("mistyped", b"old", content_type=TEXT)
+    await begin_edit(tab, "mistyped", "mine")
+    await tab.page.get_by_label("Content type").fill("plain")
+    await tab.click("Replace value…")
+    await tab.click("Store")
+    await tab.shows("not a valid media type", "dialog")
+    await expect(tab.dialog).not_to_contain_text("may have taken effect")

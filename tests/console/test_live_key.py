@@ -98,3 +98,18 @@ async def test_expiry_counts_down_without_a_new_report(tab, client):
     await tab.can("/admin/copies/fruit/fig", report)
     await tab.open("keys/fruit/fig")
     await tab.shows("This TTL has run out", ".value")
+
+
+async def test_other_clients_write_leaves_the_focused_editor_in_the_window(tab, client):
+    page, carts = tab.page, client.bucket("carts", bucket_type="shop")
+    field = page.get_by_label("New value")
+    await page.set_viewport_size({"width": 1280, "height": 800})
+    await replace(carts, "pushed", b"milk\n" * 5)
+    await tab.open("keys/shop/carts/pushed")
+    await page.get_by_text("Edit or delete").click()
+    await field.fill("tea")
+    await replace(carts, "pushed", b"rice\n" * 5)
+    await tab.shows("rice", ".newer")
+    await expect(field).to_be_focused()
+    await expect(field).to_be_in_viewport(ratio=1)
+    await expect(page.get_by_role("button", name="Replace value…")).to_be_in_viewport()

@@ -169,10 +169,47 @@ async def test_page_offers_only_what_is_granted_and_drops_a_revoked_value(browse
 
         await tab.shows("Following changes live")
         await client.users.revoke("dee", ["riak_kv.get"], **scope)
-        await tab.shows("403")
+        await tab.shows("You need the permission riak_kv.get on “default/carts”.")
         await expect(main).not_to_contain_text("milk")
 
         await tab.click("Log out dee")
         await tab.shows("tea", "dialog")
         await tab.click("Discard")
         await expect(page.get_by_label("Username")).to_be_visible()
+
+
+@pytest.mark.parametrize("view", ["keys", "keys/conflicts"])
+async def test_search_drops_key_names_after_a_revocation(browser, secured, view):
+    url, client = secured
+    user, reading = view.replace("/", "-"), ["riak_kv.get", "riak_kv.index"]
+    await client.bucket(user).set_properties({"allow_mult": True})
+    for body in (b"one", b"two"):
+        await client.bucket(user).put("secret-name", body)
+    password = (await client.users.add(user)).password
+    await client.users.grant(user, ["dynamo.observe", *reading])
+    async with await browser.browser.new_page() as page:
+        tab = Tab(page, url)
+        await page.clock.install()
+        await page.goto(f"{url}/console#{view}")
+        await log_in_as(tab, user, password)
+        await page.get_by_label("Bucket/key").fill(f"{user}/*")
+        await tab.click("Look up")
+        await tab.shows("secret-name")
+        await client.users.revoke(user, reading)
+        await page.clock.fast_forward(10_000)
+        await tab.shows("You need the permission")
+        await expect(page.locator("main")).not_to_contain_text("secret-name")
+
+
+async def test_cards_name_the_missing_permission(browser, secured):
+    url, client = secured
+    password = (await client.users.add("eve")).password
+    await client.users.grant("eve", ["dynamo.observe"])
+    async with await browser.new_page() as page:
+        tab = Tab(page, url)
+        await page.goto(f"{url}/console")
+        await log_in_as(tab, "eve", password)
+        for view in ("overview", "traffic"):
+            await tab.open(view)
+            await tab.shows("You need the permission riak_kv.list_keys on “any”.")
+            await expect(page.locator("main")).not_to_contain_text(re.compile("403:|Unavailable"))

@@ -12,7 +12,8 @@ export function banner({ health, name }, views, current) {
   const { tone, away, meaning } = health.verdict;
   const isWarning = tone !== "ok" && current !== views[0];
   const link = (view) => {
-    const href = view.takesKey && name ? `#${view.id}/${shortPath(name)}` : `#${view.id}`;
+    const keepsKey = view.takesKey && name && view !== current;
+    const href = keepsKey ? `#${view.id}/${shortPath(name)}` : `#${view.id}`;
     return h("a", { href, "aria-current": view === current && "page" }, view.title);
   };
   const others = otherConsoles(health);

@@ -30,10 +30,20 @@ function draw() {
   clearTimeout(timer);
   if (document.hidden || !main.isConnected) return; // logging out detaches the page
   try {
-    drawPage();
+    keepingFieldInView(drawPage);
   } finally {
     timer = setTimeout(draw, Math.min(Math.ceil(sweep()), TICK_MS));
   }
+}
+
+/** Content that appears above the focused field must not push it out of the window. */
+function keepingFieldInView(change) {
+  const field = document.activeElement.closest("main :is(input, textarea, select)");
+  const before = field?.getBoundingClientRect();
+  change();
+  if (!field?.isConnected || before.bottom < 0 || before.top > innerHeight) return;
+  if (field.getBoundingClientRect().top === before.top) return;
+  for (const element of [field.form, field]) element?.scrollIntoView({ block: "nearest" });
 }
 
 function drawPage() {

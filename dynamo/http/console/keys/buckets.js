@@ -4,7 +4,7 @@ import { answer, askAgain } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
 import { byName, many } from "../lib/format.js";
 import { readNames, url } from "../lib/http.js";
-import { bucketsPath, keysPath } from "../lib/names.js";
+import { bucketLabel, bucketsPath, keysPath } from "../lib/names.js";
 import { card, heading, isolated, keyLink, without } from "../lib/widgets.js";
 import { grantedBuckets } from "./grants.js";
 import { isConflictSearch, keySearch, setPrefix } from "./search.js";
@@ -15,6 +15,9 @@ const NAMES_MAX = 1000;
 
 // Not stored in the URL: listing keys is expensive, so a link on another site must not trigger it.
 const chosen = { bucket_type: "default", bucket: null, buckets: PAGE };
+
+/** The address of the search that was shown last. */
+let searchHash = "#keys";
 
 function choose(changes) {
   Object.assign(chosen, changes);
@@ -40,7 +43,21 @@ export function searchByPrefix({ bucket_type, bucket }, prefix) {
 export const chosenBucket = ({ bucket_type, bucket } = chosen) =>
   bucket == null ? null : { bucket_type, bucket };
 
+/** The links from a key's page to the last search, if there was one, and to the key's bucket. */
+export const waysBack = (name) =>
+  h(
+    "p.ways-back",
+    chosenBucket() && h("a", { href: searchHash }, "Back to the search"),
+    h(
+      "button.link",
+      { onclick: () => searchByPrefix(name, "") },
+      "All keys in ",
+      h("bdi", bucketLabel(name)),
+    ),
+  );
+
 export function bucketLists({ mayWrite, health }) {
+  searchHash = isConflictSearch() ? location.hash : "#keys";
   const { bucket_type, bucket } = chosen;
   const bucketButton = (name) =>
     h(

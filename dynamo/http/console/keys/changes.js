@@ -3,9 +3,9 @@
 
 import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
-import { draftOf } from "../lib/drafts.js";
+import { draftOf, markUnconfirmed } from "../lib/drafts.js";
 import { duration, listed, many } from "../lib/format.js";
-import { readJson } from "../lib/http.js";
+import { readJson, withoutParameterAdvice } from "../lib/http.js";
 import { bucketPath, bytesOf, encode, label, objectPath } from "../lib/names.js";
 import { sign } from "../lib/widgets.js";
 import { dotOf, essence, isAlive, linesOf, occurrences, readReport, unexpired } from "./values.js";
@@ -14,7 +14,7 @@ const LOSSES_MAX = 8;
 const utf8 = new TextEncoder();
 
 export const CHANGED =
-  "Another client has changed the key, and that write would be lost. Close this dialog, click Refresh, and review the new value.";
+  "The key has changed in the meantime, and that write would be lost. Close this dialog, click Refresh, and review the new value.";
 const EXPIRED =
   "The value has expired. To store it again, close this dialog and enter a TTL, or 0 for no expiry.";
 
@@ -129,7 +129,8 @@ async function wholeBody(name, sibling) {
     // Only a range returns its first key as JSON regardless of its size.
     const key = encode(name.key);
     const { results } = await readJson(`${bucketPath(name)}/bulk/range?start=${key}&end=${key}`);
-    if (results[0]?.error) throw new Error(results[0].explanation ?? results[0].error);
+    if (results[0]?.error)
+      throw new Error(withoutParameterAdvice(results[0].explanation ?? results[0].error));
     return results[0] ?? {};
   });
   const startsAlike = (body) => sibling.bytes.every((byte, at) => byte === body[at]);
@@ -200,7 +201,7 @@ export function confirmStore(target, { text, type, sources, ttlS, isOutdated, ig
           ),
         expiryNote(leftS, ttlS == null, now),
         now.replaced.length > 0 && losses(discarded(others, lines, metadata, type)),
-        !isCreation && unseenWrites(now),
+        !isCreation && unseenWrites(target, now),
       ],
       action: "Store",
       ...write(target, now, { method: "PUT", headers, body }, "Stored", query),
@@ -255,7 +256,7 @@ export function confirmDelete(target) {
         draftWarning(target),
         isDatatype && now.keepsUnseen
           ? h("p.muted", "Any update that is not shown on this page will be kept.")
-          : unseenWrites(now),
+          : unseenWrites(target, now),
       ],
       action: "Delete",
       isDangerous: true,
@@ -278,6 +279,7 @@ function write({ name, key: shown, values, onChanged }, now, request, done, quer
     // How many writes are unseen matters, but not which, so a busy key can still be changed.
     basis: [now.keepsUnseen, now.replaced.map(dotOf), now.unseen.map(isAlive), expiries(now)],
     requests: [{ ...request, path, headers }],
+    onUnconfirmed: () => markUnconfirmed(name, (report) => hasWrite(report, request, now.key)),
     onDone(response) {
       onChanged();
       const replicas = JSON.parse(response.headers.get("X-Dynamo-Replicas"))?.write?.replicas ?? [];
@@ -285,6 +287,17 @@ function write({ name, key: shown, values, onChanged }, now, request, done, quer
       return nodes.length ? `${done} on ${listed(nodes)}.` : `${done}.`;
     },
   };
+}
+
+/** Whether `report` has a value with the body of this request that the report `before` lacks. */
+function hasWrite(report, { body }, before) {
+  if (body == null) return false;
+  const sent = typeof body === "string" ? utf8.encode(body) : body;
+  const known = before.siblings.map(dotOf);
+  return report.siblings
+    .filter((one) => isAlive(one) && !known.includes(dotOf(one)))
+    .filter((one) => one.is_whole && one.size_bytes === sent.length)
+    .some((one) => bytesOf(one.body_base64).every((byte, at) => byte === sent[at]));
 }
 
 /** Which values expire. The times are left out, since a touch may extend them at any moment. */
@@ -306,12 +319,15 @@ function losses(lines) {
   ];
 }
 
-function unseenWrites({ unseen, keepsUnseen }) {
+function unseenWrites({ name }, { unseen, keepsUnseen }) {
   if (!keepsUnseen)
     return h("p.muted", "The request fails if another client changes the key first.");
   if (!unseen.length)
     return h("p.muted", "Any write that is not shown on this page will be kept as a sibling.");
   const values = unseen.filter(isAlive).length;
   const what = values ? `written ${many(values, "value")}` : "deleted the key";
-  return warning(`Another client has ${what} in the meantime. That change is kept as a sibling.`);
+  const who = draftOf(name)?.isUnconfirmed
+    ? "Your earlier request or another client"
+    : "Another client";
+  return warning(`${who} has ${what} in the meantime. That change is kept as a sibling.`);
 }

@@ -3,25 +3,38 @@
 
 import { whileShown } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
-import { duration, listed, many } from "../lib/format.js";
+import { duration, listed, many, number } from "../lib/format.js";
 import { readJson } from "../lib/http.js";
 import { bucketLabel, bucketPath, encode, fromBase64 } from "../lib/names.js";
 import { heading, prose, sign } from "../lib/widgets.js";
+import { grantChanges } from "./grants.js";
 import { factsOf, keyTable, readFacts } from "./rows.js";
 
 const PAGE = 50;
 const RATE_LIMIT_WAIT_MS = 1000;
 const QUORUM = "pr=quorum";
 
-/** The newest search. It is kept while the user resolves a key, and continues when they return. */
+/** The current search. It is kept while the user resolves a key, and continues when they return. */
 let scan = null;
 
-function scanOf(bucket, prefix) {
+/** Discard the search as soon as a render omits this call, since its results become outdated. */
+const keepScan = () =>
+  whileShown("conflict search", (signal) => signal.addEventListener("abort", () => (scan = null)));
+
+/** Keep the search while the page shows this key, if it is one of the results. */
+export function keepConflictSearch(name) {
+  const isSameBucket = scan && bucketPath(scan.bucket) === bucketPath(name);
+  if (isSameBucket && scan.rows.some(({ key }) => key === name.key)) keepScan();
+}
+
+function scanOf(bucket, prefix, look) {
+  keepScan();
   const path = `${bucketPath(bucket)}/bulk/range?prefix=${encode(prefix)}&max_results=1000&${QUORUM}`;
-  if (scan?.path !== path) {
-    const counts = { checked: 0, conflicts: 0, unread: 0, skipped: 0 };
+  const id = [path, look, grantChanges].join();
+  if (scan?.id !== id) {
+    const counts = { checked: 0, conflicts: 0, unread: 0, skipped: 0, skippedResolved: 0 };
     // `rows` begins with the visible page, and has the keys that are in conflict or were not read.
-    scan = { path, bucket, prefix, ...counts, rows: [], silent: new Set(), run: Symbol() };
+    scan = { id, path, bucket, prefix, ...counts, rows: [], silent: new Set(), run: Symbol() };
   }
   return scan;
 }
@@ -30,6 +43,10 @@ function change(changes) {
   Object.assign(scan, { run: Symbol() }, changes);
   redraw();
 }
+
+const isResolved = ({ conflict, now }) => conflict && now && !now.conflict && !now.failure;
+const countResolved = ({ rows, skippedResolved }) =>
+  skippedResolved + rows.filter(isResolved).length;
 
 const isPageFull = ({ rows }) => rows.length >= PAGE;
 
@@ -79,16 +96,17 @@ function whyNoConflicts({ consistent, last_write_wins, write_once, allow_mult, c
   return "Reads in this bucket return only one of several concurrent writes, so they show no conflicts.";
 }
 
-export function conflictSearch(bucket, prefix, form, { nodes }) {
-  const mine = scanOf(bucket, prefix);
+export function conflictSearch(bucket, prefix, look, form, { nodes }) {
+  const mine = scanOf(bucket, prefix, look);
   whileShown(mine.run, (signal) => run(mine, signal));
   const { rows, skipped, silent, error, isDone, isPaused, whyNone } = mine;
   const isRunning = !isDone && !isPaused && !error && !whyNone && !isPageFull(mine);
   if (isRunning) nodes.filter(({ vitals }) => !vitals).forEach(({ node }) => silent.add(node));
-  const current = ({ key, now, ...found }) => {
-    const isResolved = found.conflict && now && !now.conflict && !now.failure;
-    return { key, ...(now ?? found), ...(isResolved && { kind: sign("ok", "resolved") }) };
-  };
+  const current = (row) => ({
+    key: row.key,
+    ...(row.now ?? row),
+    ...(isResolved(row) && { kind: sign("ok", "resolved") }),
+  });
   const button = (text, onclick) => h("button", { key: text, onclick }, text);
   const searchAgain = () => {
     scan = null;
@@ -111,7 +129,12 @@ export function conflictSearch(bucket, prefix, form, { nodes }) {
         button("Continue", () => change({ isPaused: false })),
       (rows.length > PAGE || (isPageFull(mine) && !isDone)) &&
         button("Next page", () =>
-          change({ rows: rows.slice(PAGE), skipped: skipped + PAGE, isPaused: false }),
+          change({
+            rows: rows.slice(PAGE),
+            skipped: skipped + PAGE,
+            skippedResolved: countResolved(mine),
+            isPaused: false,
+          }),
         ),
       button("Search again", searchAgain),
       skipped > 0 && h("span.note", `Page ${skipped / PAGE + 1}`),
@@ -119,9 +142,13 @@ export function conflictSearch(bucket, prefix, form, { nodes }) {
   ];
 }
 
-function title({ conflicts, unread, isDone, prefix, silent }) {
+function title(mine) {
+  const { conflicts, unread, isDone, prefix, silent } = mine;
+  const resolved = countResolved(mine);
   const isComplete = isDone && !unread && !silent.size;
   if (!conflicts) return isComplete && !prefix ? "No conflicts" : "Conflicts";
+  if (resolved)
+    return `Resolved ${number(resolved)} of ${isComplete ? "" : "at least "}${many(conflicts, "conflict")}`;
   return `${isComplete ? "Found" : "Found at least"} ${many(conflicts, "conflict")}`;
 }
 

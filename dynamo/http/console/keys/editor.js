@@ -1,7 +1,7 @@
 // The siblings of a key side by side, and the form that replaces them.
 
 import { h } from "../lib/dom.js";
-import { afterDiscarding, draftOf, edit } from "../lib/drafts.js";
+import { afterDiscarding, draftOf, edit, editField } from "../lib/drafts.js";
 import { moment, size } from "../lib/format.js";
 import { shortPath } from "../lib/names.js";
 import { heading } from "../lib/widgets.js";
@@ -65,7 +65,7 @@ function contents({ edits, siblings, values, merged, sources: all }) {
 
 export function editor(given) {
   const target = { ...withDraft(given), ...given };
-  const { name, siblings, values, isEarlier } = target;
+  const { name, siblings, values, isEarlier, hasEdited } = target;
   const isConflict = values.length > 0 && siblings.length > 1;
   const fields = form(target, isConflict);
   return h(
@@ -86,12 +86,7 @@ export function editor(given) {
       ),
     ],
     values.length > 0 && !isConflict
-      ? h(
-          "details.change",
-          { open: Boolean(draftOf(name)) },
-          h("summary", "Edit or delete"),
-          fields,
-        )
+      ? h("details.change", { open: hasEdited }, h("summary", "Edit or delete"), fields)
       : fields,
   );
 }
@@ -151,15 +146,18 @@ export function siblingCard(sibling, number, target) {
 }
 
 function form(target, isConflict) {
-  const { key, values, context, mayWrite, mayDelete } = target;
+  const { key, values, edits, context, mayWrite, mayDelete } = target;
   const { base, sources, text, type, ttl, origin } = contents(target);
   const isOutdated = context !== key.context && values.length > 0;
+  // Only the draft remembers a picked sibling, or the value of a key that is gone.
+  const needsDraft = edits.picked || (base && !values.length);
+  const unedited = needsDraft ? {} : contents({ ...target, edits: {} });
   const field = (name, value) => ({
     value,
     disabled: !mayWrite,
     oninput({ target: input }) {
       input.form.elements.value.setCustomValidity("");
-      edit(target, { [name]: input.value });
+      editField(target, name, input.value, unedited[name]);
     },
   });
   // If a value cannot be edited and no text was entered, only the other fields change.

@@ -1,11 +1,26 @@
 // The user's own grants. They only select what the page offers; the node checks every request.
 
-import { answer } from "../lib/answers.js";
+import { answer, askAllAgain } from "../lib/answers.js";
 import { readJson } from "../lib/http.js";
 
+let knownGrants;
+
+/** How often the grants have changed. Data loaded before a change may no longer be permitted. */
+export let grantChanges = 0;
+
+async function load() {
+  const me = await readJson("/admin/me");
+  const loaded = JSON.stringify(me.grants ?? null);
+  if (knownGrants && knownGrants !== loaded) {
+    grantChanges++;
+    askAllAgain();
+  }
+  knownGrants = loaded;
+  return me;
+}
+
 /** Null if the user is not restricted, or if the grants are not known. */
-const grants = () =>
-  answer("grants", { everyS: 10, load: () => readJson("/admin/me") }).data?.grants;
+const grants = () => answer("grants", { everyS: 10, load }).data?.grants;
 
 /** `mayWrite` and `mayDelete` for a key. Without grants, the page's `mayWrite` decides both. */
 export function rightsTo({ name, mayWrite }) {

@@ -4,7 +4,7 @@
 import { answer, askAgain, whileShown } from "../lib/answers.js";
 import { redraw } from "../lib/dom.js";
 import { draftOf, dropDraft } from "../lib/drafts.js";
-import { readLines, Unsent } from "../lib/http.js";
+import { readLines, Unsent, withoutParameterAdvice } from "../lib/http.js";
 import { bucketPath, copiesPath, encode, shortPath } from "../lib/names.js";
 import { readReport } from "./values.js";
 
@@ -24,6 +24,10 @@ class FollowedKey {
   failure = null;
   /** The nodes whose writes the watch may miss. */
   unreachable = [];
+  /** Whether the key has had a draft since the last write, even one that was undone. */
+  hasEdited = false;
+  /** Whether the last draft ended because its write was found after the request had failed. */
+  hasFoundOwnWrite = false;
 
   #name;
   #reportPath;
@@ -61,8 +65,12 @@ class FollowedKey {
    */
   reportToEdit(latest) {
     const draft = draftOf(this.#name);
-    if (draft && latest.isRequested) draft.key = latest;
-    return draft?.key ?? latest;
+    if (!draft) return latest;
+    this.hasFoundOwnWrite = Boolean(draft.isStoredIn?.(latest));
+    this.hasEdited = !this.hasFoundOwnWrite;
+    if (this.hasFoundOwnWrite) dropDraft(this.#name);
+    if (this.hasFoundOwnWrite || latest.isRequested) draft.key = latest;
+    return draft.key;
   }
 
   refresh = () => {
@@ -73,6 +81,8 @@ class FollowedKey {
 
   finishEditing = () => {
     dropDraft(this.#name);
+    this.hasEdited = false;
+    this.hasFoundOwnWrite = false;
     this.refresh();
   };
 
@@ -113,7 +123,7 @@ class FollowedKey {
           this.unreachable = event.unreachable;
         } else if ("key" in event || "key_base64" in event) {
           this.isLive = !event.error;
-          this.failure = event.explanation ?? event.error;
+          this.failure = withoutParameterAdvice(event.explanation ?? event.error);
           this.#retryMs = RETRY_MIN_MS;
           this.#noteChange();
         }

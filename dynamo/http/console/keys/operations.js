@@ -3,7 +3,7 @@
 
 import { confirmChange } from "../lib/confirm.js";
 import { h, redraw } from "../lib/dom.js";
-import { draftOf, edit } from "../lib/drafts.js";
+import { draftOf, editField, markUnconfirmed } from "../lib/drafts.js";
 import { duration } from "../lib/format.js";
 import { bucketPath, encode, label } from "../lib/names.js";
 import { CHANGED, currentState, secondsLeft, ttlQuery } from "./changes.js";
@@ -132,6 +132,7 @@ export function operationForm(target, kind, value) {
     confirmChange(`Update ${label(name)}?`, async () => ({
       ...(await planOperation(target, kind, operations[action], given)),
       onDone,
+      onUnconfirmed: () => markUnconfirmed(name),
     }));
   };
   const onchange = (event) => {
@@ -164,7 +165,7 @@ function input(target, title, stored) {
     spellcheck: "false",
     autocomplete: "off",
     value: draftOf(target.name)?.edits[title] ?? (stored || ""),
-    oninput: (event) => edit(target, { [title]: event.target.value }),
+    oninput: (event) => editField(target, title, event.target.value, stored || ""),
   };
   if (stored !== false) return h("label.whole", title, h("textarea", { ...common, rows: 4 }));
   const [pattern, hint] = FORMATS[title] ?? [];

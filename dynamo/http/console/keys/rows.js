@@ -2,7 +2,7 @@
 
 import { h } from "../lib/dom.js";
 import { duration, many, size, sum } from "../lib/format.js";
-import { send } from "../lib/http.js";
+import { send, withoutParameterAdvice } from "../lib/http.js";
 import { asHeader, bucketPath } from "../lib/names.js";
 import { columns, keyLink, prose, sign } from "../lib/widgets.js";
 import { KIND_NAMES } from "./datatype.js";
@@ -31,7 +31,7 @@ export async function readFacts(bucket, names, query = "") {
 
 /** The facts in one result of a bulk read. */
 export function factsOf({ error, explanation, primaries, values = [] }) {
-  if (error) return { failure: explanation ?? error };
+  if (error) return { failure: withoutParameterAdvice(explanation ?? error) };
   if (primaries === 0) return { failure: "None of the key's primaries responded." };
   const summary = ({ deleted, content_type, ttl_s, value, value_base64 }) => ({
     deleted,

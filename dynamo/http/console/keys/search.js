@@ -66,7 +66,11 @@ export function keySearch(bucket, health, whenEmpty) {
   const { id, typed, asked, pages, look } = searchIn(bucket);
   if (isConflictSearch()) {
     const fields = form({ ...typed, by: "conflicts" });
-    return h("section.wide", { key: id }, conflictSearch(bucket, asked.prefix, fields, health));
+    return h(
+      "section.wide",
+      { key: id },
+      conflictSearch(bucket, asked.prefix, look, fields, health),
+    );
   }
   const where = `in ${bucketLabel(bucket)}`;
   const lack = asked.by === "index" && lacking(asked);

@@ -1,16 +1,19 @@
 // The keys view: each node's replica of a key, or the bucket list if no key is selected.
 
 import { h } from "../lib/dom.js";
-import { draftList } from "../lib/drafts.js";
+import { draftList, draftOf } from "../lib/drafts.js";
 import { clock, duration, listed, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
 import { caveat, columns, heading, isolated, keyField, sign } from "../lib/widgets.js";
-import { bucketLists, chosenBucket, searchByPrefix } from "./buckets.js";
+import { bucketLists, chosenBucket, searchByPrefix, waysBack } from "./buckets.js";
+import { keepConflictSearch } from "./conflicts.js";
 import { datatypeOf, datatypeView, takesOperations } from "./datatype.js";
 import { editor, siblingCard } from "./editor.js";
 import { rightsTo } from "./grants.js";
 import { followedKey } from "./live.js";
 import { hasExpired, isAlive, unexpired } from "./values.js";
+
+const living = (report) => report.siblings.filter(isAlive).length;
 
 export function keysView(page) {
   const { name } = page;
@@ -20,23 +23,24 @@ export function keysView(page) {
     onPrefix: searchByPrefix,
   });
   if (!name) return [field, h("h1.unseen", "Keys"), bucketLists(page), draftList()];
+  keepConflictSearch(name);
   const entry = followed.entry();
   const key = entry.data;
   const edited = key && followed.reportToEdit(key);
-  const living = (report) => report.siblings.filter(isAlive).length;
   const isEarlier =
     key && key !== edited && (key.context !== edited.context || living(key) !== living(edited));
   const values = () => {
     const target = { name, key: edited, isEarlier, onChanged: followed.finishEditing };
     return (takesOperations(name, edited) ? datatypeView : editor)({
       ...target,
+      hasEdited: followed.hasEdited,
       ...rightsTo(page),
     });
   };
   return [
     field,
     isolated("Key", () => summary(entry, page, followed)),
-    isEarlier && isolated("Changes", () => newerValues(key)),
+    isEarlier && isolated("Changes", () => newerValues(key, edited, name)),
     key && isolated("Values", values),
     draftList(),
     key && isolated("Replicas", () => replicas(key, page)),
@@ -47,8 +51,15 @@ function summary(entry, { name, health }, followed) {
   const key = entry.data;
   return h(
     "section",
+    waysBack(name),
     h("h1", { "aria-live": "polite" }, h("bdi", label(name)), key && ` ${headline(key)}`),
     key && h("p.lead", remarks(key, health)),
+    followed.hasFoundOwnWrite &&
+      h(
+        "p.note",
+        { role: "status" },
+        sign("ok", "Your write took effect, although it was not confirmed."),
+      ),
     caveat(entry),
     (key || entry.error) &&
       h(
@@ -65,8 +76,25 @@ function liveness({ isLive, failure, unreachable }) {
   return `Following changes live${unreachable.length ? `, except on ${listed(unreachable)}` : ""}. `;
 }
 
-/** What other clients have written since the user began to edit. */
-function newerValues(key) {
+const isExpired = ({ siblings }) => siblings.some(hasExpired) && !siblings[0].deleted;
+
+/** Whether expiry explains how `key` differs from the earlier report `edited`. */
+function hasOnlyExpired(key, edited) {
+  if (key.context === edited.context) return true;
+  const hasRunOut = ({ expiresAtMs }) => expiresAtMs && expiresAtMs <= Date.now();
+  const values = edited.siblings.filter(isAlive);
+  // An expired value is eventually collected.
+  return !living(key) && (isExpired(key) || (values.length > 0 && values.every(hasRunOut)));
+}
+
+/** What has happened to the key since the user began to edit. */
+function newerValues(key, edited, name) {
+  if (hasOnlyExpired(key, edited))
+    return h(
+      "section.newer.state.warn",
+      heading("Expired while you were editing"),
+      h("p", { role: "status" }, "Your draft below is based on a value whose TTL has run out."),
+    );
   const siblings = unexpired(key);
   const card = (sibling, at) => siblingCard(sibling, siblings.length > 1 && at + 1);
   return h(
@@ -75,6 +103,7 @@ function newerValues(key) {
     h(
       "p",
       { role: "status" },
+      draftOf(name).isUnconfirmed && "This may be your own write, which was not confirmed. ",
       "Your draft below is based on the earlier version. Click Refresh to base it on this one.",
     ),
     h("div.values", siblings.map(card)),
@@ -108,7 +137,7 @@ function headline({ siblings, copies, clock, allow_mult }) {
   const datatype = datatypeOf({ siblings });
   if (datatype) return `is a ${datatype}`;
   if (!values || (!allow_mult && !isAlive(siblings[0])))
-    return siblings.some(hasExpired) && !siblings[0].deleted ? "has expired" : "was deleted";
+    return isExpired({ siblings }) ? "has expired" : "was deleted";
   const isDeleted = siblings.some((sibling) => sibling.deleted);
   return `has ${values === 1 ? "one value" : `${values} values`}${isDeleted ? " and a tombstone" : ""}`;
 }

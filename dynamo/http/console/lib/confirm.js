@@ -9,7 +9,25 @@ const TOAST_MS = 8000;
 const REVISED = "The state changed while this dialog was open. Review the change again.";
 
 /** These rejections do not depend on the stored data, so they apply to every copy of a request. */
-const UNCONDITIONAL_CODES = ["bad-request", "permission-denied", "cross-site-request"];
+const UNCONDITIONAL_CODES = [
+  "bad-request",
+  "cross-site-request",
+  "headers-too-large",
+  "level-too-low",
+  "method-not-allowed",
+  "no-datatype",
+  "permission-denied",
+  "quorum-too-large",
+  "siblings-required",
+  "tls-required",
+  "unknown-bucket-type",
+  "unknown-path",
+  "unsupported-media-type",
+  "uri-too-long",
+];
+
+const mayHaveTakenEffect = (failure) =>
+  !failure.definite || !(failure instanceof Unsent || UNCONDITIONAL_CODES.includes(failure.code));
 
 const dialog = document.querySelector("dialog");
 const toast = document.getElementById("toast");
@@ -21,6 +39,7 @@ let shown;
  * Show the dialog for the change that `plan` returns, and send its `requests` in order if the user
  * confirms. `onDone` receives the last response and returns the message to display. A change with a
  * `refusal` cannot be confirmed, and one with a `word` only after the user has typed it.
+ * `onUnconfirmed` is called if a request has failed, but may have taken effect.
  *
  * `plan` may read the current state, and runs again when the user confirms. If its `basis`, the
  * facts behind the explanation, has changed by then, the user must confirm the new explanation.
@@ -49,6 +68,7 @@ export async function confirmChange(title, plan) {
     try {
       for (; sent < change.requests.length; sent++) response = await send(change.requests[sent]);
     } catch (failure) {
+      if (mayHaveTakenEffect(failure)) change.onUnconfirmed?.();
       return stop({ failure });
     }
     state.isSending = false;
@@ -113,7 +133,7 @@ function outcome(failure, sent) {
     sent
       ? `Request ${sent + 1} was rejected, but the earlier requests succeeded. `
       : "The request was rejected. ",
-    !UNCONDITIONAL_CODES.includes(failure.code) &&
+    mayHaveTakenEffect(failure) &&
       "If the browser sent it twice, the first attempt may have taken effect.",
   ];
 }

@@ -12,6 +12,8 @@ const EXCERPT_MAX = 400;
 /**
  * Each draft is `{ name, edits, key, context }`. `edits` has the changed fields, `key` is the report
  * on which the form is based, and `context` is that of the values on which the edits began.
+ * After a write that may have taken effect, it also has `isUnconfirmed`, and until the next edit
+ * `isStoredIn`, which tells whether a report has that write.
  */
 const drafts = new Map();
 
@@ -20,7 +22,24 @@ export const dropDraft = (name) => drafts.delete(shortPath(name));
 
 export function edit({ name, key }, changes) {
   const draft = draftOf(name) ?? { name, key, context: key.context };
-  drafts.set(shortPath(name), { ...draft, edits: { ...draft.edits, ...changes } });
+  const edits = { ...draft.edits, ...changes };
+  if (Object.values(edits).every((value) => value === undefined)) dropDraft(name);
+  else drafts.set(shortPath(name), { ...draft, edits, isStoredIn: null });
+  redraw();
+}
+
+/**
+ * Record the text of a field, which is no longer an edit once it equals `unedited` again. On an
+ * earlier version it remains one, because the field would otherwise jump to the newer value.
+ */
+export function editField(target, field, text, unedited) {
+  const isUndone = !target.isEarlier && text === unedited?.replace(/\r\n?/g, "\n");
+  edit(target, { [field]: isUndone ? undefined : text });
+}
+
+export function markUnconfirmed(name, isStoredIn) {
+  const draft = draftOf(name);
+  if (draft) Object.assign(draft, { isUnconfirmed: true, isStoredIn });
   redraw();
 }
 

@@ -10,6 +10,13 @@ const CONDITION_CODES = ["modified", "condition-failed"];
 const CONDITION_FAILED =
   "The key is no longer as this page shows it, or that version cannot be reached. Close this dialog, click Refresh, and review the key.";
 
+/** The remedies that need a query parameter, which the user of the page cannot set. */
+const PARAMETER_ADVICE = /, or (accept|set) [^;,\n]*(=|allow_partial)[^;,\n]*/g;
+const MISSING_GRANT = /does not have '(\S+)' on (.+)/;
+
+/** A node's error text, without the advice that only a program can follow. */
+export const withoutParameterAdvice = (text) => text?.replace(PARAMETER_ADVICE, "");
+
 export const url = (path) => ROOT + path;
 
 /**
@@ -26,6 +33,8 @@ class Failure extends Error {
 
 /** The request never left the page. */
 export class Unsent extends Failure {}
+
+const noResponse = () => Promise.reject(new Failure("The node did not respond.", 0, false));
 
 /** `{ user, authorization }`. Kept only in memory, never in the browser's storage. */
 let login = null;
@@ -64,9 +73,7 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
   for (const [name, text] of options.headers ?? []) sent.push([name, asHeader(text)]);
   if (as) sent.push(["Authorization", as.authorization]);
   const request = { ...options, headers: sent, signal, cache: "no-store" };
-  const response = await fetch(url(path), request).catch(() => {
-    throw new Failure("The node did not respond.", 0, false);
-  });
+  const response = await fetch(url(path), request).catch(noResponse);
   if (response.ok) return response;
   const { status, statusText, headers } = response;
   if (status === 401 && login && as === login) logOut();
@@ -75,17 +82,25 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
   const code = headers.get("X-Dynamo-Error");
   const given = headers.get("X-Dynamo-Explanation") ?? "";
   const explanation = CONDITION_CODES.includes(code) ? CONDITION_FAILED : given;
-  const text = (await response.text()).replace(explanation, "").trim().slice(0, 500);
+  const body = await response.text().catch(() => "");
+  const text = withoutParameterAdvice(body.replace(explanation, "")).trim().slice(0, 500);
   const detail = !text || text.startsWith("<") ? statusText : text;
-  const reason = explanation ? `${explanation} (${detail})` : detail;
+  const reason = explanation ? `${withoutParameterAdvice(explanation)} (${detail})` : detail;
+  const message = code === "permission-denied" ? denial(detail) : `${status}: ${reason}`;
   const isFromStandIns = headers.get("X-Dynamo-Primaries") === "0";
-  const failure = new Failure(`${status}: ${reason}`, status, definite);
+  const failure = new Failure(message, status, definite);
   throw Object.assign(failure, { code, isFromStandIns });
+}
+
+function denial(text) {
+  const [, permission, scope] = MISSING_GRANT.exec(text) ?? [];
+  return permission ? `You need the permission ${permission} on “${scope}”.` : text;
 }
 
 export async function readJson(path, timeoutMs = TIMEOUT_MS, cancelled) {
   const signal = cancelled && AbortSignal.any([cancelled, AbortSignal.timeout(timeoutMs)]);
-  return (await send({ path, timeoutMs, signal })).json();
+  const response = await send({ path, timeoutMs, signal });
+  return JSON.parse(await response.text().catch(noResponse));
 }
 
 /** Yield the lines of a streamed response. It has no timeout, and is closed through `signal`. */
@@ -111,19 +126,19 @@ export async function readNames(path, field, namesMax, query = "") {
   let text = "";
   try {
     while (names.length <= namesMax) {
-      const { done, value } = await reader.read();
+      const { done, value } = await reader.read().catch(noResponse);
       if (done) break;
       text += value;
       for (let end; (end = objectEnd(text)); text = text.slice(end)) {
         const page = JSON.parse(text.slice(0, end));
-        if (page.error)
-          throw new Failure(`Listing failed: ${page.reason ?? page.error}`, 503, true);
+        const reason = page.error && withoutParameterAdvice(page.reason ?? page.error);
+        if (reason) throw new Failure(`Listing failed: ${reason}`, 503, true);
         names = names.concat(page[field]);
         isPartial ||= Boolean(page.partial);
       }
     }
   } finally {
-    await reader.cancel();
+    await reader.cancel().catch(() => {}); // a stream that has failed repeats its error
   }
   return { names: names.slice(0, namesMax), hasMore: names.length > namesMax, isPartial };
 }

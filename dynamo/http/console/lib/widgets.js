@@ -62,6 +62,7 @@ export function columns(texts, numbers = []) {
 
 /** A note explaining why data is missing or out of date, if it is. */
 export function caveat({ data, error }) {
+  if (error?.code === "permission-denied") return h("p.note", error.message);
   if (error)
     return h(
       "p.note",
