@@ -30,7 +30,10 @@ def why_impossible_in_simulation(fault: Fault) -> str:
     toxic = fault.make_toxic(Stream.UPSTREAM)
     if toxic is None or toxic.kind is ToxicKind.LATENCY or toxic == links.reset_peer(toxic.stream):
         return ""
-    return "the simulated network supports only cuts, delays and immediate resets; use real nodes"
+    return (
+        "the simulated network supports only cuts, delays, packet loss and immediate resets; use"
+        " real nodes"
+    )
 
 
 class SimulatedCluster(Cluster):
@@ -46,6 +49,7 @@ class SimulatedCluster(Cluster):
         self._effect = LinkEffect()
         self._snapshots: dict[str, Callable[[], None]] = {}
         self._jitter = world.rng("jitter")
+        self._loss = world.rng("packet loss")
 
     @property
     def nodes(self) -> Sequence[str]:
@@ -93,12 +97,21 @@ class SimulatedCluster(Cluster):
             self._world.trace.note_readable_event(f"{link} has {sorted(state.toxics)}")
             for which, stream in zip(Stream, self._world.network.streams(*link), strict=True):
                 toxics = [toxic for toxic in state.toxics.values() if toxic.stream is which]
-                delays = [t for t in toxics if t.kind is ToxicKind.LATENCY and not t.is_stall]
+                delays = [
+                    toxic
+                    for toxic in toxics
+                    if toxic.kind is ToxicKind.LATENCY and not (toxic.is_stall or toxic.loss_share)
+                ]
+                loss_share = sum(toxic.loss_share for toxic in toxics)
+                stream.loses_packet = partial(self._draw_loss, loss_share) if loss_share else None
                 stream.delay_s = partial(self._draw_delay_s, delays) if delays else None
                 stream.resets = any(toxic.kind is ToxicKind.RESET_PEER for toxic in toxics)
                 self._world.network.cut_stream(
                     stream, _cut(toxics) if state.enabled else Cut.REFUSE
                 )
+
+    def _draw_loss(self, share: float) -> bool:
+        return self._loss.random() < share
 
     def _draw_delay_s(self, delays: Sequence[Toxic]) -> float:
         draw = self._jitter.uniform

@@ -36,6 +36,7 @@ class Fault:
         one_way: only what the first group sends is affected.
         only: restricts the fault to `requests` or to `replies`.
         how: what a cut does with the bytes (`CutKind`); by default it drops them.
+        percent: the percentage of packets that are lost.
         offset_s: how far the nodes' clocks are ahead.
     """
 
@@ -48,6 +49,7 @@ class Fault:
     jitter_ms: int = 0
     kb_per_s: int = 0
     size_bytes: int = 0
+    percent: float = 0.0
     offset_s: float = 0.0
 
     def __post_init__(self) -> None:
@@ -109,6 +111,8 @@ class Fault:
             flag = OPTIONS[name].flag
             if not flag:
                 words.append(f"{value:+.10g}")
+            elif isinstance(value, float):
+                words.append(f"{flag} {value:.10g}")
             else:
                 words.append(flag if value is True else f"{flag} {value}")
         return " ".join(words)

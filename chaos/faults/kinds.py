@@ -39,6 +39,13 @@ def _whole_number(flag: str, noun: str, least: int, most: int, unit: str) -> Fau
     return FaultOption(flag, int, lambda value: type(value) is int and least <= value <= most, rule)
 
 
+def _number(flag: str, noun: str, least: float, most: float, unit: str) -> FaultOption:
+    rule = f"{noun} must be a number between {least} and {most} {unit}"
+    return FaultOption(
+        flag, float, lambda value: type(value) in (int, float) and least <= value <= most, rule
+    )
+
+
 def _choice(flag: str, *choices: str) -> FaultOption:
     return FaultOption(
         flag, str, ("", *choices).__contains__, f"{flag} must be {' or '.join(choices)}"
@@ -53,6 +60,7 @@ OPTIONS: Final = {
     "jitter_ms": _whole_number("--jitter-ms", "jitter", 0, DELAY_MS_MAX, "ms"),
     "kb_per_s": _whole_number("--kb-per-s", "rate", 1, 10**6, "kB/s"),
     "size_bytes": _whole_number("--bytes", "size", 1, 10**9, "bytes"),
+    "percent": _number("--percent", "packet loss", 0.1, 50, "percent"),
     "offset_s": FaultOption(
         "",
         float,
@@ -135,6 +143,16 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         groups=_SIDES,
         options={**_BOTH_WAYS, "delay_ms": DELAY_MS_DEFAULT, "jitter_ms": 0},
         toxic=lambda stream, delay_ms, jitter_ms, **_: links.latency(stream, delay_ms, jitter_ms),
+    ),
+    "lose-packets": FaultKind(
+        FaultScope.TRAFFIC,
+        "lose-packets n1 [n2] --percent 5",
+        "Simulate packet loss on these links, as the stalls that TCP retransmissions cause.",
+        "{messages} lose {percent:g}% of their packets",
+        recorded_as="latency",
+        groups=_SIDES,
+        options={**_BOTH_WAYS, "percent": 5},
+        toxic=lambda stream, percent, **_: links.packet_loss(stream, percent),
     ),
     "throttle": FaultKind(
         FaultScope.TRAFFIC,

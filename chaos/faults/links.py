@@ -30,6 +30,9 @@ STALL_MS: Final = 3_600_000
 """The latency that implements a stall: longer than any run. A bandwidth of 0 would stall too, but
 Toxiproxy 2.12 panics if the rate is raised just when that toxic wakes up, ten times a second."""
 
+_LOSS_STALL_MS_MAX: Final = 200
+"""The longest stall of `packet_loss` in Toxiproxy: one retransmission timeout."""
+
 
 class Link(NamedTuple):
     """The proxy that `source` connects to in order to reach `target`."""
@@ -154,6 +157,15 @@ class Toxic:
         """Whether it holds back all bytes until it is removed."""
         return self.kind is ToxicKind.LATENCY and self.attributes["latency"] == STALL_MS
 
+    @property
+    def loss_share(self) -> float:
+        """The fraction of packets that it loses, if `packet_loss` made it; otherwise 0."""
+        if self.kind is not ToxicKind.LATENCY:
+            return 0.0
+        jitter_ms = self.attributes["jitter"]
+        is_loss = self.attributes["latency"] == _LOSS_STALL_MS_MAX - 1 - jitter_ms < 0
+        return _LOSS_STALL_MS_MAX / (2 * jitter_ms) if is_loss else 0.0
+
 
 def latency(stream: Stream, latency_ms: int, jitter_ms: int = 0) -> Toxic:
     """A toxic that delays bytes by `latency_ms` ± `jitter_ms` (uniform), and keeps their order."""
@@ -162,6 +174,19 @@ def latency(stream: Stream, latency_ms: int, jitter_ms: int = 0) -> Toxic:
             f"jitter must be between 0 and the latency ({latency_ms} ms), got {jitter_ms} ms"
         )
     return _toxic(ToxicKind.LATENCY, stream, latency=latency_ms, jitter=jitter_ms)
+
+
+def packet_loss(stream: Stream, percent: float) -> Toxic:
+    """A toxic that stalls the stream as if up to 50 `percent` of its packets were lost.
+
+    Toxiproxy has no such toxic, but it passes a chunk on at once if it draws a negative delay. A
+    negative latency with a large jitter therefore stalls only `percent` of the chunks, each for a
+    uniformly distributed time. The relay and the simulation recognize this toxic by its
+    `loss_share`, and apply the more accurate model in `packet_loss.py`.
+    """
+    jitter_ms = round(_LOSS_STALL_MS_MAX * 100 / (2 * percent))
+    attributes = {"latency": _LOSS_STALL_MS_MAX - 1 - jitter_ms, "jitter": jitter_ms}
+    return Toxic(kind=ToxicKind.LATENCY, stream=stream, attributes=attributes)
 
 
 def bandwidth(stream: Stream, kb_per_s: int) -> Toxic:
@@ -410,6 +435,8 @@ def plan_proxy_changes(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]
       latency is therefore first set to 0, which takes a millisecond, and the next round removes it.
     * A reply stall ends before a request stall. Otherwise it would hold back the replies to the
       released requests.
+    * The negative latency of `packet_loss` is subtracted from any delay after it in the chain. That
+      toxic is therefore added again whenever a delay is added.
     * Removing a `slicer` or `limit_data` toxic takes 5 s for each connection that is not being
       read. The connections are therefore closed first; many were torn anyway.
     """
@@ -438,9 +465,15 @@ def _stream_steps(actual: Mapping[str, Toxic], wanted: Mapping[str, Toxic]) -> l
     stalls = [name for name, toxic in actual.items() if toxic.is_stall]
     if stalls:
         return _stalled_steps(stalls, actual, wanted)
-    gone = [name for name, toxic in actual.items() if not _can_become(toxic, wanted.get(name))]
+    adds_delay = any(wanted[name].kind is ToxicKind.LATENCY for name in wanted.keys() - actual)
+    gone = [
+        name
+        for name, toxic in actual.items()
+        if not _can_become(toxic, wanted.get(name)) or (adds_delay and toxic.loss_share)
+    ]
     found: list[Step] = [RemoveToxic(name) for name in gone]
-    for name, toxic in sorted(wanted.items(), key=lambda item: item[1].is_stall):
+    for name in sorted(wanted, key=lambda name: (wanted[name].is_stall, wanted[name].loss_share)):
+        toxic = wanted[name]
         if name not in actual or name in gone:
             found.append(AddToxic(name, toxic))
         elif toxic != actual[name]:

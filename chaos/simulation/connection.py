@@ -14,6 +14,7 @@ from contextvars import Context
 from functools import partial
 from typing import Protocol
 
+from chaos.faults.packet_loss import LossRecovery
 from chaos.simulation.links import PACKET_BYTES, Cut, Link, Stream
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.process import Process
@@ -96,6 +97,8 @@ class Pipe:
         self._trace = trace
         self._name = name
         self._queue: deque[tuple[float, Travelling]] = deque()
+        self._recovery = LossRecovery(self._loses_packet)
+        self._unrecovered: deque[Travelling] = deque()
         self._waiting = False
         self._broken = False
         self.is_held = False
@@ -120,6 +123,27 @@ class Pipe:
                 self.link.bottleneck.send(self, len(packet), partial(self._travel, packet))
 
     def _travel(self, item: Travelling) -> None:
+        """Put an item on the link. It waits if it, or an item before it, loses a packet."""
+        if isinstance(item, bytes) and any(stream.loses_packet for stream in self.streams):
+            self._recovery.send(self._loop.time(), len(item))
+        if item is RESET or (self._recovery.retry_at_s is None and not self._unrecovered):
+            self._enqueue(item)
+        else:
+            self._unrecovered.append(item)
+            self._recover_loss()
+
+    def _loses_packet(self) -> bool:
+        return any(stream.loses_packet() for stream in self.streams if stream.loses_packet)
+
+    def _recover_loss(self) -> None:
+        self._recovery.retransmit_if_due(self._loop.time())
+        if (retry_at_s := self._recovery.retry_at_s) is not None:
+            self._loop.call_at(retry_at_s, self._recover_loss, context=_OF_NO_PROCESS)
+            return
+        while self._unrecovered:
+            self._enqueue(self._unrecovered.popleft())
+
+    def _enqueue(self, item: Travelling) -> None:
         if self._broken and item is not RESET:
             return
         due_s = self._loop.time() + self.link.draw_latency_s()

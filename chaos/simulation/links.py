@@ -57,11 +57,13 @@ class Stream:
     Attributes:
         cut: how the stream is cut; None if it is open. Only `REFUSE` prevents new connections.
         delay_s: returns the delay for the next bytes; None if bytes are not delayed.
+        loses_packet: draws whether the next packet is lost; None if no packets are lost.
         resets: whether arriving bytes are dropped, and cause a reset of their TCP connection.
     """
 
     cut: Cut | None = None
     delay_s: Callable[[], float] | None = None
+    loses_packet: Callable[[], bool] | None = None
     resets: bool = False
 
 

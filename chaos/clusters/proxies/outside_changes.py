@@ -153,8 +153,8 @@ def _delay_ms(toxic: ToxicJson) -> int:
 
 def _are_harmless(toxics: Sequence[ToxicJson]) -> bool:
     """Whether heartbeats reliably pass through the toxics of one stream."""
-    if any(toxic.type != ToxicKind.LATENCY for toxic in toxics):
-        return False
+    if any(toxic.type != ToxicKind.LATENCY or toxic.attributes["latency"] < 0 for toxic in toxics):
+        return False  # a negative latency is packet loss
     longest_ms = sum(toxic.attributes["latency"] + toxic.attributes["jitter"] for toxic in toxics)
     return bool(longest_ms <= HARMLESS_DELAY_MS)
 

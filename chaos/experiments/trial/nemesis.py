@@ -32,7 +32,7 @@ _CHECKPOINT_DELAYS_S: Final = (0.01, 0.02, 0.005, 0.04, 0.08)
 """Delays from the first write of a checkpoint to the kill; successive kills cycle through them."""
 
 _ALLOW_REPAIR: Final = frozenset(
-    {"delay", "throttle", "slice", "lose-replies", "slow-disk", "old-disk", "clock"}
+    {"delay", "lose-packets", "throttle", "slice", "lose-replies", "slow-disk", "old-disk", "clock"}
 )
 """The kinds of fault under which every replica can still be repaired, although perhaps slowly."""
 

@@ -25,7 +25,7 @@ _ATTRIBUTES: Final = {
     ToxicKind.TIMEOUT: ("timeout",),
 }
 
-_Amount = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+_Amount = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 _Address = Annotated[str, msgspec.Meta(pattern=r"\A[\w.:\[\]-]+:[0-9]{1,5}\Z")]
 
 
@@ -84,6 +84,9 @@ def _check_attributes(kind: ToxicKind, stream: Stream, attributes: Mapping[str, 
         raise SettingError(
             f"unknown attribute {min(unknown)!r:.40}; {kind} has {', '.join(_ATTRIBUTES[kind])}"
         )
+    negative = {name for name, value in attributes.items() if value < 0}
+    if negative and not Toxic(kind=kind, stream=stream, attributes=attributes).loss_share:
+        raise SettingError(f"{min(negative)} must not be negative")
     # These constructors reject the values with which a stream would make no progress.
     if kind is ToxicKind.BANDWIDTH:
         links.bandwidth(stream, attributes["rate"])

@@ -14,11 +14,15 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from chaos.faults.links import Stream, Toxic, ToxicKind
+from chaos.faults.packet_loss import LossRecovery
 from dynamo.core.ids import Address
 
 _CHUNK_BYTES_MAX: Final = 16 * 1024
 _CHUNKS_MAX: Final = 1024
 """How many chunks a latency toxic queues, as in Toxiproxy. A full queue blocks the sender."""
+
+_UNRECOVERED_BYTES_MAX: Final = 1024 * 1024
+"""How much is read ahead behind a lost packet. The sender is then blocked until the stall ends."""
 
 _CONNECT_S_MAX: Final = 10.0
 _LINGER_NEVER: Final = struct.pack("ii", 1, 0)  # closing such a socket sends a TCP reset
@@ -27,16 +31,23 @@ _LINGER_NEVER: Final = struct.pack("ii", 1, 0)  # closing such a socket sends a 
 class Toxics:
     """The toxics (Toxiproxy's term for faults) of one proxy, which apply to all its connections."""
 
-    def __init__(self) -> None:
+    def __init__(self, seed: str) -> None:
+        """`seed` determines which packets are lost."""
         self.by_name: dict[str, Toxic] = {}
+        self._loss = {stream: random.Random(f"{seed}/{stream}") for stream in Stream}
         self._changed = asyncio.Event()
 
     def select(self, kind: ToxicKind, *streams: Stream) -> list[Mapping[str, int]]:
-        """The attributes of each toxic of this kind on these streams."""
-        toxics = self.by_name.values()
+        """The attributes of each toxic of this kind on these streams, apart from packet loss."""
+        toxics = (toxic for toxic in self.by_name.values() if not toxic.loss_share)
         return [
             toxic.attributes for toxic in toxics if toxic.kind is kind and toxic.stream in streams
         ]
+
+    def loses_packet(self, stream: Stream) -> bool:
+        """Draw whether the next packet on this stream is lost."""
+        share = sum(toxic.loss_share for toxic in self.by_name.values() if toxic.stream is stream)
+        return share > 0 and self._loss[stream].random() < share
 
     def announce_change(self) -> None:
         """Wake all tasks that wait in `wait_for_change`."""
@@ -139,13 +150,14 @@ class _Pipe:
         self._toxics = toxics
         self._chunks = asyncio.Queue[_Chunk](_CHUNKS_MAX)
         self._has_taken_chunk = asyncio.Event()
+        self._recovery = LossRecovery(lambda: toxics.loses_packet(stream))
         self._limited_bytes = 0
         self._sent_bytes = sent_bytes
 
     async def receive(self) -> None:
         """Queue everything that the source sends, followed by an end or failure marker."""
         try:
-            while content := await self._source.read(_CHUNK_BYTES_MAX):
+            while content := await self._read():
                 await self._chunks.put(_Chunk(content, time.monotonic()))
                 while not (self._chunks.empty() or self._select(ToxicKind.LATENCY)):
                     self._has_taken_chunk.clear()
@@ -154,6 +166,21 @@ class _Pipe:
             await self._chunks.put(_Chunk(None, time.monotonic()))
         else:
             await self._chunks.put(_Chunk(b"", time.monotonic()))
+
+    async def _read(self) -> bytes:
+        """Read a chunk. If it loses a packet, keep reading until that has been retransmitted."""
+        content = await self._source.read(_CHUNK_BYTES_MAX)
+        self._recovery.send(time.monotonic(), len(content))
+        while (retry_at_s := self._recovery.retry_at_s) is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(retry_at_s - time.monotonic()):
+                    if self._source.at_eof() or len(content) >= _UNRECOVERED_BYTES_MAX:
+                        await asyncio.Future()  # only the timeout can end this stall
+                    more = await self._source.read(_CHUNK_BYTES_MAX)
+                    content += more
+                    self._recovery.send(time.monotonic(), len(more))
+            self._recovery.retransmit_if_due(time.monotonic())
+        return content
 
     async def deliver(self) -> None:
         """Pass on the queued chunks, until the source has ended or the target is gone.

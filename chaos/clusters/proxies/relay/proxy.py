@@ -20,7 +20,7 @@ class Proxy:
     def __init__(self, spec: ProxySpec) -> None:
         self.spec = spec
         self.reply_bytes = 0
-        self._toxics = Toxics()
+        self._toxics = Toxics(seed=spec.name.rpartition(".")[2])  # without the random prefix
         self._listener: asyncio.Server | None = None
         self._connections: dict[asyncio.Task[None], RelayedConnection] = {}
 
