@@ -149,7 +149,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         "lose-packets n1 [n2] --percent 5",
         "Simulate packet loss on these links, as the stalls that TCP retransmissions cause.",
         "{messages} lose {percent:g}% of their packets",
-        recorded_as="latency",
+        recorded_as="loss",
         groups=_SIDES,
         options={**_BOTH_WAYS, "percent": 5},
         toxic=lambda stream, percent, **_: links.packet_loss(stream, percent),

@@ -2,10 +2,9 @@
 
     unshare --net python -m tests.benchmarks.packet_loss
 
-A client sends small requests to an echo server over one TCP connection per case, at random times
-and without waiting for replies, as a node does on a peer connection. Each direction loses the same
-percentage of packets: in nftables, in the built-in relay or in Toxiproxy. All cases run at once,
-with the same send times.
+A client sends small requests to an echo server at random times and without waiting for replies, as
+a node does on a peer connection. Each direction loses the same percentage of packets: in nftables,
+in the built-in relay or in Toxiproxy. All cases run at once, with the same gaps between requests.
 
 It needs root, `ip` and `nft`, and runs only in a new network namespace, whose loopback it changes.
 """
@@ -36,9 +35,15 @@ from dynamo.core.ids import Address, NodeId
 PERCENTS = (1, 5, 20)
 RATES_HZ = (2, 20, 100)
 CONNECTIONS = {2: 10, 20: 3, 100: 1}
+"""The number of connections at each rate. Slow rates need several to collect enough samples."""
+
 REQUEST = bytes(200)
 SLOW_MS = 100
 LINK = Link("client", "echo")
+
+
+def say(line: str) -> None:
+    sys.stdout.write(f"{line}\n")
 
 
 def set_up_namespace() -> None:
@@ -124,7 +129,7 @@ async def main(seconds: int) -> None:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         apis: list[ToxiproxyClient | None] = [None]
         for name in ("relay", "toxiproxy"):
-            proxy = run_proxy_server(directory, print, {**os.environ, PROXY_VARIABLE: name})
+            proxy = run_proxy_server(directory, say, {**os.environ, PROXY_VARIABLE: name})
             apis.append((await stack.enter_async_context(proxy)).api)
         rows = list(product(PERCENTS, RATES_HZ))
         cases = [
@@ -132,11 +137,11 @@ async def main(seconds: int) -> None:
             for (percent, rate_hz), api in product(rows, apis)
         ]
         cells = iter(await asyncio.gather(*(measure_case(*case, seconds) for case in cases)))
-    print(f"Round trips over {SLOW_MS} ms, and the 99th percentile:")
-    print("| Loss | Requests per second | Real drops | Built-in relay | Toxiproxy |")
-    print("|---|---|---|---|---|")
+    say(f"Round trips over {SLOW_MS} ms, and the 99th percentile:")
+    say("| Loss | Requests per second | Real drops | Built-in relay | Toxiproxy |")
+    say("|---|---|---|---|---|")
     for percent, rate_hz in rows:
-        print(f"| {percent}% | {rate_hz} | {' | '.join(next(cells) for _ in apis)} |")
+        say(f"| {percent}% | {rate_hz} | {' | '.join(next(cells) for _ in apis)} |")
 
 
 if __name__ == "__main__":
@@ -144,4 +149,6 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=int, default=120, help="duration of the load")
     options = parser.parse_args()
     set_up_namespace()
+    control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
+    say(f"Linux {os.uname().release}, congestion control {control}")
     asyncio.run(main(options.seconds))

@@ -210,7 +210,7 @@ class RecordedFault(msgspec.Struct, frozen=True, kw_only=True, rename={"descript
 
     Attributes:
         kind: `cut`, `latency`, `bandwidth`, `torn`, `reset`, `kill`, `pause`, `wipe`, `clock`,
-            `full`, `slow-disk`.
+            `full`, `slow-disk`, `loss`.
         description: in words, for a legend: `n1 n2 | n3 n4 n5, refused`.
         targets: what it hit: nodes `n1`, links `n1>n2`, `c1>n2`, or directions `n1->n2 (requests)`.
         began: when it took effect.

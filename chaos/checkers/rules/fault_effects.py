@@ -37,6 +37,9 @@ from chaos.checkers.support.spans import certain_fault_span, merge_windows, poss
 FAULTS_HAD_EFFECT: Final = Rule("every fault had an effect", "fault")
 SELF_TEST_PASSED: Final = Rule("fault injection passed its self-test", "probe")
 
+LOSS_PROBE_STALLS: Final = "requests stalled by the packet loss self-test"
+"""The name of a figure that a trial with packet loss records before its load begins."""
+
 LAG_S: Final = 1.0
 """For this long after a fault, timeouts and samples may still show its effects."""
 
@@ -317,6 +320,15 @@ def _probed(window: _Window) -> Numbers:
     return {f"probes_of_{kind}": passed} if passed and window.scene.is_all(window.span) else {}
 
 
+def _loss_probed(window: _Window) -> Numbers:
+    """Accept the trial's self-test as evidence of packet loss.
+
+    Light loss may hit no packet, or only those that no quorum waits for, and no metric counts them.
+    """
+    stalls = window.scene.trial.head.figures.get(LOSS_PROBE_STALLS)
+    return {"stalls_in_the_packet_loss_self_test": stalls} if stalls else {}
+
+
 def _silent_links(trial: Trial) -> Iterator[str]:
     """Describe each faulted link that never carried a byte, which means that it is bypassed."""
     known = [sample.link_bytes for sample in trial.samples if sample.link_bytes]
@@ -479,12 +491,13 @@ def _stamps(trial: Trial) -> Iterator[_Stamp]:
         )
 
 
-_OF_THE_NETWORK: Final = frozenset({"cut", "latency", "bandwidth", "torn", "reset"})
+_OF_THE_NETWORK: Final = frozenset({"cut", "latency", "loss", "bandwidth", "torn", "reset"})
 
 # Higher latency is no evidence of a cut: a busy machine often causes it without one.
 _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "cut": (_taken_for_down, _disconnected, _lagged, _failed_more, _in_trouble),
     "latency": (_slower, _in_trouble, _hedged_more, _stalled, _probed),
+    "loss": (_slower, _in_trouble, _hedged_more, _stalled, _loss_probed),
     "slow-disk": (_flushed_slower, _slower, _in_trouble, _hedged_more),
     "bandwidth": (_slower, _in_trouble, _hedged_more, _failed_more, _probed),
     "torn": (_failed_more, _disconnected, _in_trouble, _slower, _probed),

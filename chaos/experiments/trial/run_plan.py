@@ -6,13 +6,17 @@ from contextlib import AsyncExitStack
 from itertools import groupby
 from typing import Final
 
+from chaos.checkers.rules.fault_effects import LOSS_PROBE_STALLS
 from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
+from chaos.errors import ClusterError
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
+from chaos.experiments.trial.self_checks import count_loss_stalls
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.faults.switches import SWITCHES, describe_switches
 from chaos.workloads.write_once import WriteOnce
+from dynamo.errors import DynamoError
 
 Then = Callable[[Fault], Awaitable[None]]
 
@@ -42,6 +46,11 @@ def make_planned_traffic(plan: TrialPlan) -> list[Traffic]:
 async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
     """Run the load and faults of the trial's plan. `then` is awaited after each fault has begun."""
     plan = stage.plan
+    if any(scheduled.fault.kind == "lose-packets" for scheduled in plan.faults):
+        try:
+            stage.figures[LOSS_PROBE_STALLS] = await count_loss_stalls(stage.deployment)
+        except DynamoError as error:
+            raise ClusterError(f"the packet loss self-test could not run: {error}") from error
     traffics = make_planned_traffic(plan)
     once = [traffic.workload for traffic in traffics if isinstance(traffic.workload, WriteOnce)]
     async with stage.run_load(*traffics), first_error_task_group() as beside:

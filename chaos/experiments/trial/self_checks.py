@@ -1,4 +1,4 @@
-"""Checks that all traffic of a cluster passes through the proxies.
+"""Checks that all traffic of a cluster passes through the proxies, and that they can lose packets.
 
 A cut that leaks would let every store pass. Each cluster is therefore first partitioned completely,
 and no node may then receive anything from another.
@@ -6,11 +6,13 @@ and no node may then receive anything from another.
 
 import asyncio
 from typing import Final
+from urllib.parse import urlsplit
 
 from chaos.checkers.recordings.recording import SelfTestResult
 from chaos.experiments.trial.deployments.deployment import Deployment
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, Link, all_links
+from dynamo.client.client import Client
 
 _SILENT_S: Final = 0.3
 """Time for bytes that were in flight at the cut to arrive."""
@@ -19,6 +21,9 @@ _HEARTBEATS: Final = 3
 _TRIES: Final = 3
 _CONNECT_S_MAX: Final = 2.0
 _HEARD: Final = "requests_from_peers_total"
+
+_PINGS: Final = 20
+_STALL_S_MIN: Final = 0.05
 
 
 async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -> SelfTestResult:
@@ -56,6 +61,36 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
         " client reached a node"
     )
     return SelfTestResult(name="leak test", passed=not leak, description=description)
+
+
+async def count_loss_stalls(deployment: Deployment) -> int:
+    """Count the pings that stall while a client's link loses half of its packets.
+
+    A ping has stalled if it takes clearly longer than every ping without loss.
+    """
+    cluster = deployment.cluster
+    link = Link(cluster.clients[0], cluster.nodes[0])
+    url = f"{urlsplit(cluster.url(link.target)).scheme}://{deployment.address_of(link)}"
+    clock_s = asyncio.get_running_loop().time
+    slowest_s = 0.0
+    stalls = 0
+    async with Client([url], **deployment.login) as client:
+        await client.ping()  # opens the connection
+        for _ in range(_PINGS):
+            sent_s = clock_s()
+            await client.ping()
+            slowest_s = max(slowest_s, clock_s() - sent_s)
+        await cluster.inject(Fault.of("lose-packets", *link, percent=50), "loss test")
+        try:
+            for _ in range(_PINGS):
+                try:
+                    async with asyncio.timeout(slowest_s + _STALL_S_MIN):
+                        await client.ping()
+                except TimeoutError:
+                    stalls += 1
+        finally:
+            await cluster.heal("loss test")
+    return stalls
 
 
 async def _leak(deployment: Deployment, during_s: float) -> str:

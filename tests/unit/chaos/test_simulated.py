@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.rules import lost_writes, primaries
+from chaos.checkers.rules.fault_effects import LOSS_PROBE_STALLS
 from chaos.cli import main
 from chaos.experiments.catalogue.halves import SIDES, plan_half_split
 from chaos.experiments.catalogue.index import SETS, find_experiments
@@ -63,7 +64,7 @@ def test_every_fault_kind_has_observable_effect(tmp_path):
     clients = clients_for_sides(SIDES)
     words = "clock n1 +30", "lose-replies n2", "delay n3", "pause n4", "kill n5", "cut n1 n2"
     words += "fill-disk n1", "power-cut n2", "ring n1,n2,n3,n4,n5", "reset-links n4", "wipe n3"
-    words += ("slow-disk n1,n2",)
+    words += "slow-disk n1,n2", "lose-packets n3 n4"
     plan = TrialPlan(
         name="all",
         title="all",
@@ -77,8 +78,9 @@ def test_every_fault_kind_has_observable_effect(tmp_path):
     )
     trial, broken = simulated(plan, tmp_path)
     assert not broken
+    assert trial.head.figures[LOSS_PROBE_STALLS] >= 5
     kinds = {fault.kind for fault in trial.head.faults}
-    of_links = {"reset", "latency", "cut"}
+    of_links = {"reset", "latency", "loss", "cut"}
     assert kinds == {*of_links, "clock", "pause", "kill", "wipe", "full", "slow-disk"}
 
 

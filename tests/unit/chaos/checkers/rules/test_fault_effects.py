@@ -64,6 +64,16 @@ def test_fault_hidden_from_clients_is_confirmed_by_hedging_metrics(kind: str, ta
     assert (outcome.verdict, [*outcome.numbers]) == (Verdict.PASS, ["hedged_requests"])
 
 
+@pytest.mark.parametrize(
+    ("kind", "stalls", "verdict"),
+    [("loss", 9, Verdict.PASS), ("loss", 0, Verdict.INVALID), ("latency", 9, Verdict.INVALID)],
+)
+def test_only_packet_loss_is_confirmed_by_its_self_test(kind, stalls, verdict) -> None:
+    history = _hit(kind, "n1>n2")
+    history.head["figures"] = {fault_effects.LOSS_PROBE_STALLS: stalls}
+    assert _check(history).verdict is verdict
+
+
 def test_trial_without_faults_is_skipped() -> None:
     assert (_check(HistoryBuilder()).verdict, _check(HistoryBuilder()).checked) == (
         Verdict.SKIPPED,
@@ -74,7 +84,7 @@ def test_trial_without_faults_is_skipped() -> None:
 @pytest.mark.parametrize(
     ("kind", "target"),
     [
-        *((kind, "n1>n2") for kind in ("cut", "latency", "bandwidth", "torn", "reset")),
+        *((kind, "n1>n2") for kind in ("cut", "latency", "loss", "bandwidth", "torn", "reset")),
         *((kind, "n1") for kind in ("kill", "pause", "wipe", "clock", "slow-disk", "unheard of")),
     ],
 )

@@ -111,7 +111,7 @@ def test_many_seeds_cover_all_faults_and_workloads() -> None:
     rounds = rounds_of(range(100))
     faults = faults_of(rounds)
     # a `cut` and a `reset-links` do the first two
-    never = {"split", "lose-replies", "power-cut", "slow-disk"}
+    never = {"split", "lose-replies", "power-cut", "slow-disk", "lose-packets"}
     assert {each.fault.kind for each in faults} == KINDS.keys() - never
     assert any(drawn.load_pauses_s for drawn in rounds)
     assert {each.trigger for each in faults} == set(KillTrigger)
