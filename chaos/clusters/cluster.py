@@ -14,8 +14,8 @@ when both have ended.
 import asyncio
 from abc import ABC, abstractmethod
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from typing import ClassVar, Final
 
 from chaos.checkers.recordings.recording import TimeBounds, region_of
@@ -66,8 +66,10 @@ class Cluster(ABC):
         self._wiped = set[str]()  # wiped nodes that have not been seen serving since
         self._node_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
-    def add_fault(self, fault: Fault, key: object = None) -> None:
+    def add_fault(self, fault: Fault, key: object = None) -> object:
         """Add a fault to `faults`, as `ActiveFaults.begin` does, without applying it yet.
+
+        Returns its key. The caller must also run `repeat_fault` for a fault that repeats.
 
         Raises:
             SettingError: the fault is invalid, or this cluster does not support it.
@@ -75,7 +77,7 @@ class Cluster(ABC):
         fault = fault.resolve_nodes(self.nodes, self.clients)
         if reason := self.why_impossible(fault):
             raise SettingError(f"`{fault}` is not supported by this cluster: {reason}")
-        self.faults.begin(key, fault, self.nodes, self.clients)
+        return self.faults.begin(key, fault, self.nodes, self.clients)
 
     async def inject(self, fault: Fault, key: object = None) -> TimeBounds:
         """Inject a fault, which `heal(key)` ends. See `add_fault` and `apply_faults` for errors."""
@@ -86,6 +88,36 @@ class Cluster(ABC):
         """End a fault. See `apply_faults` for errors."""
         self.faults.end_by_key(key)
         return await self.apply_faults()
+
+    async def repeat_fault(
+        self, fault: Fault, key: object, lock: AbstractAsyncContextManager[object] | None = None
+    ) -> AsyncIterator[bool]:
+        """End and begin the occurrences of a repeating fault, for as long as it is in `faults`.
+
+        The first occurrence has just begun. Each change is made under `lock`, and then yields
+        whether an occurrence has begun. If a node takes too long to restart, the occurrences that
+        were due in the meantime are skipped.
+
+        Raises:
+            NodeLost: one of the fault's nodes exited unexpectedly. Also see `apply_faults`.
+        """
+        assert fault.every_s is not None
+        assert fault.lasts_s is not None
+        first_s = self._clock_s()
+        is_active = True
+        while True:
+            until_next_s = fault.every_s - (self._clock_s() - first_s) % fault.every_s
+            await asyncio.sleep(fault.lasts_s if is_active else until_next_s)
+            is_active = not is_active
+            async with lock or nullcontext():
+                if key not in self.faults:
+                    return
+                for node in fault.nodes if fault.scope is FaultScope.PROCESS else ():
+                    if self.state_of(node) is ProcessState.DIED:  # a kill would hide the crash
+                        raise NodeLost(self.describe_exit(node))
+                self.faults.set_dormant(key, is_dormant=not is_active)
+                await self.apply_faults()
+            yield is_active
 
     def switch_repairs(self, changes: Switches) -> None:
         """Enable or disable repair mechanisms on all nodes, including those that start later.

@@ -57,6 +57,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         unsteady: (caller, callee), where the link is so degraded that it may behave as if cut.
         throttled: those of `unsteady` whose only fault is a bandwidth that the store supports.
         bad_disks: the nodes with a disk fault, which may behave as if they were down.
+        flapping: (caller, callee), where a repeating fault affects their link or one of them.
     """
 
     nodes: Mapping[str, NodeSummary]
@@ -67,6 +68,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     unsteady: Sequence[Pair] = ()
     throttled: Sequence[Pair] = ()
     bad_disks: Sequence[str] = ()
+    flapping: Sequence[Pair] = ()
 
     @classmethod
     def of(cls, nodes: Mapping[str, tuple[str, str]], faults: ActiveFaults) -> Self:
@@ -90,7 +92,11 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         of_nodes = [
             (node, fault) for node in nodes for fault in faults.faults_of_node(node).values()
         ]
-        others = [*of_links, *(replace(fault, groups=((node,),)) for node, fault in of_nodes)]
+        others = [
+            fault
+            for fault in (*of_links, *(replace(one, groups=((node,),)) for node, one in of_nodes))
+            if fault.kind not in ("delay", "kill", "pause") and not fault.every_s
+        ]
         return cls(
             nodes={name: NodeSummary(*node) for name, node in nodes.items()},
             cuts=sorted(
@@ -105,8 +111,8 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             ),
             others=[
                 fault.sentence + (" on some links" if faults.is_partly_ended(fault) else "")
-                for fault in others
-                if fault.kind not in ("delay", "kill", "pause") and not fault.has_no_effect
+                for fault in (*others, *faults.repeating_faults())
+                if not fault.has_no_effect
             ],
             unanswered_pairs=sorted(
                 {pair for how in cuts for pair in unanswered_pairs(cuts[how], how)}
@@ -114,6 +120,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             unsteady=sorted(unsteady),
             throttled=sorted(unsteady - unsupported),
             bad_disks=[node for node, fault in of_nodes if fault.scope is FaultScope.DISK],
+            flapping=sorted(faults.flapping_pairs(nodes)),
         )
 
     @property
@@ -147,8 +154,10 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         """Whether the failure detector of `source` should eventually see `target` as up.
 
         Returns None if their link or one of their disks is so degraded that either status is
-        possible.
+        possible, or if a repeating fault keeps changing it.
         """
+        if (source, target) in self.flapping:
+            return None
         if not self.can_reach(source, target):
             return False
         is_unsure = (source, target) in self.unsteady or {source, target} & set(self.bad_disks)

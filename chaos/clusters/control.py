@@ -127,6 +127,8 @@ class ClusterControl:
         self._say = say
         self._stack = AsyncExitStack()
         self._lock = asyncio.Lock()
+        self._repetitions = set[asyncio.Task[None]]()
+        self._repetition_failure: ClusterError | None = None
         self._added = 0
         self._delivered_hints_by_node: dict[str, int] = {}
 
@@ -137,6 +139,7 @@ class ClusterControl:
         watcher = asyncio.create_task(self._watch_late_starts())
         self._stack.push_async_callback(asyncio.wait, [watcher])
         self._stack.callback(watcher.cancel)
+        self._stack.push_async_callback(self._cancel_repetitions)
         return self
 
     async def __aexit__(self, *raised: Any) -> None:  # noqa: ANN401  passed on as it is
@@ -270,10 +273,31 @@ class ClusterControl:
                     f"cannot pause {down[0]} because it is not running; start it first"
                 )
             await self._poll_delivered_hints()  # the fault may stop a node
-            await self._cluster.inject(fault, key)
+            key = self._cluster.add_fault(fault, key)
+            await self._cluster.apply_faults()
+            if fault.every_s:
+                self._repetitions.add(task := asyncio.create_task(self._repeat(fault, key)))
+                task.add_done_callback(self._repetitions.discard)
             ON_CHANGE_APPLIED.get()()
             await self._cluster.wait_until_faults_noticed()
             return self._record(str(fault), await self.describe())
+
+    async def _repeat(self, fault: Fault, key: object) -> None:
+        """Repeat a fault between commands, so that no node disappears while one queries it."""
+        try:
+            async for _ in self._cluster.repeat_fault(fault, key, self._lock):
+                pass
+        except (LabError, DynamoError) as error:
+            self._cluster.faults.end_by_key(key)
+            failure = ClusterError(f"`{fault}` has stopped repeating: {error}")
+            self.record_failure(str(fault), failure)
+            self._say(str(failure))
+            if self._for_tests:  # a test has no terminal, so its next command fails instead
+                self._repetition_failure = failure
+
+    async def _cancel_repetitions(self) -> None:
+        cancelled = [task for task in self._repetitions if task.cancel()]
+        await asyncio.gather(*cancelled, return_exceptions=True)
 
     async def undo(self, key: object) -> str:
         """End the fault that was injected with `key`, and wait for hinted handoff."""
@@ -391,6 +415,7 @@ class ClusterControl:
         """
         assert self._for_tests
         async with self._one_at_a_time(asks_nodes=False):
+            await self._cancel_repetitions()
             self._cluster = self._proxied.make_cluster()
             self._added = 0
             self._cluster.switch_repairs({})  # clears the switches of the previous test
@@ -490,6 +515,10 @@ class ClusterControl:
                 "an earlier command is still running; try again when it has finished"
             ) from None
         try:
+            failure = self._repetition_failure
+            self._repetition_failure = None
+            if failure and asks_nodes:
+                raise failure
             await self.check_proxies()
             if asks_nodes:  # `dynamo remove` may have changed the members meanwhile
                 await self._local.stop_removed_nodes(await ask_for_removed_nodes(self._serving))

@@ -13,7 +13,7 @@ import click
 
 from chaos.demo import address
 from chaos.errors import LabError
-from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, FaultScope
+from chaos.faults.kinds import KINDS, OPTIONS, REPETITION_OPTIONS, FaultKind, FaultScope
 from dynamo.terminal.suggestions import ClusterStartCommand, SuggestingGroup
 
 _DATA_DIR_DEFAULT: Final = Path("dynamo-demo")
@@ -33,6 +33,8 @@ _OPTION_HELP: Final = {
     "one_way": "Affect only the requests and replies that the first group sends.",
     "only": "Affect only `requests` or only `replies`.",
     "how": "Instead of dropping traffic, `refuse` connections or `stall` them until healed.",
+    "every_s": "Repeat the fault with this period, in seconds, until it is ended.",
+    "lasts_s": "Duration of each occurrence of a repeating fault, in seconds.",
 }
 _ADVICE: Final[dict[tuple[str, ...], str]] = {
     ("status",): "To show the nodes and the active faults, use `dynamo demo show`.",
@@ -184,6 +186,12 @@ def _make_fault_command(name: str, kind: FaultKind) -> click.Command:
             if flag
             else click.Argument([field], metavar="SECONDS", type=value_type)
         )
+    params += [
+        click.Option(
+            [OPTIONS[field].flag], type=float, help=_OPTION_HELP[field], hidden=not kind.can_repeat
+        )
+        for field in REPETITION_OPTIONS
+    ]
     examples = re.sub(r" \[.*?\]", "", kind.example), re.sub(r"[][]", "", kind.example)
     ending = f"Run `{'start' if kind.scope is FaultScope.PROCESS else 'heal'}` to end this fault."
     return _VerbCommand(

@@ -1,8 +1,9 @@
 """The schema of a user's experiment file, and its validation with error messages. No IO."""
 
+import dataclasses
 import sys
 from collections.abc import Collection, Mapping
-from itertools import combinations
+from itertools import combinations, product
 from typing import Annotated, Any, Final, TypeVar, get_args
 
 import msgspec
@@ -22,6 +23,7 @@ from chaos.errors import SettingError
 from chaos.experiments.bucket_names import BUCKET_NAMES, SHOWN_NAMES, translate_bucket_names
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
+from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.faults.switches import SWITCHES, ScheduledSwitches
 from chaos.workloads.serial_updates import PLACED_KEYS_MAX
 from dynamo.core.quorums.quorum import majority
@@ -39,6 +41,7 @@ read_fraction = 0.5
 
 # Also: "cut n1 n2 --one-way", "delay n1 --ms 200", "kill n1", "pause n1", "lose-replies n1",
 # "clock n1 +30", "fill-disk n1", "wipe n1" and more. Repeat the table for more faults.
+# To make a fault flap, add every_s = 10 and times = 3.
 [[faults]]
 fault = "split n1,n2 n3,n4,n5"
 at_s = 0
@@ -138,6 +141,8 @@ class FaultTable(Struct, frozen=True):
     fault: Annotated[str, Meta(description='a string such as "split n1,n2 n3,n4,n5"')]
     at_s: _Seconds = 0
     lasts_s: _Seconds = 6
+    every_s: Annotated[float | None, Meta(description="a number of seconds")] = None
+    times: Annotated[int, Meta(ge=1, le=100, description="an integer between 1 and 100")] = 1
     trigger: _Text = "any"
 
 
@@ -273,7 +278,23 @@ class ExperimentFile(Struct, frozen=True):
 
     def make_fault(self, timed: FaultTable) -> Fault:
         """Parse one of the file's faults. The nodes that a split omits become one more side."""
-        return Fault.parse(timed.fault).resolve_nodes(self.names)
+        fault = Fault.parse(timed.fault).resolve_nodes(self.names)
+        if fault.every_s or (timed.every_s is None) != (timed.times == 1):
+            raise SettingError(
+                "to repeat a fault, give its table both the keys every_s (the period) and times"
+                " (at least 2), such as every_s = 10 and times = 3"
+            )
+        if timed.every_s is None:
+            return fault
+        return dataclasses.replace(fault, every_s=timed.every_s, lasts_s=timed.lasts_s)
+
+    def schedule_fault(self, timed: FaultTable) -> list[ScheduledFault]:
+        """Each occurrence of one of the file's faults."""
+        trigger = KillTrigger[timed.trigger.upper()]
+        first = ScheduledFault(
+            self.make_fault(timed), timed.lasts_s, at_s=timed.at_s, trigger=trigger
+        )
+        return first.list_occurrences(timed.times)
 
 
 _PLACES: Final[Mapping[type[Struct], str]] = {
@@ -293,7 +314,7 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
     file = _converted(ExperimentFile, tables, "")
     for number, timed in enumerate(file.faults, start=1):
         try:
-            fault = file.make_fault(timed)
+            fault = file.schedule_fault(timed)[0].fault
         except SettingError as error:
             raise SettingError(f"[[faults]] number {number}: {error}") from None
         if fault.has_no_effect:
@@ -317,7 +338,10 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
     for (first, a), (second, b) in combinations(enumerate(file.faults, start=1), 2):
         fault_a = file.make_fault(a)
         fault_b = file.make_fault(b)
-        is_at_once = a.at_s < b.at_s + b.lasts_s and b.at_s < a.at_s + a.lasts_s
+        is_at_once = any(
+            one.at_s < other.until_s and other.at_s < one.until_s
+            for one, other in product(file.schedule_fault(a), file.schedule_fault(b))
+        )
         shared = sorted(set(fault_a.nodes) & set(fault_b.nodes))
         if (
             is_at_once

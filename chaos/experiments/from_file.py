@@ -33,7 +33,7 @@ from chaos.experiments.trial.plan import (
 )
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import PAST, CutKind, preferred_cut
-from chaos.faults.schedule import KillTrigger, ScheduledFault
+from chaos.faults.schedule import KillTrigger
 from chaos.faults.switches import ScheduledSwitches, describe_switches
 from chaos.report.cap_table import QUIET
 from chaos.workloads.counters import DataTypeUpdates
@@ -151,16 +151,15 @@ class FileExperiment(Experiment):
                 for load in file.loads_of(quorum)
             ],
             faults=[
-                ScheduledFault(
-                    replace(fault, how=fault.how or how)
-                    if fault.scope is FaultScope.CUT
-                    else fault,
-                    timed.lasts_s,
-                    at_s=timed.at_s,
+                replace(
+                    scheduled,
+                    fault=replace(scheduled.fault, how=scheduled.fault.how or how)
+                    if scheduled.fault.scope is FaultScope.CUT
+                    else scheduled.fault,
                     after_detection=_is_noticeable(file),
-                    trigger=KillTrigger[timed.trigger.upper()],
                 )
-                for timed, fault in zip(file.faults, specs, strict=True)
+                for timed in file.faults
+                for scheduled in file.schedule_fault(timed)
             ],
             change=change if _changes_members(file) else None,
             calm_s=file.before_s,
@@ -321,7 +320,10 @@ def _caption(file: ExperimentFile, timed: FaultTable) -> str:
         until = f"After {timed.at_s:g} s, until" if timed.at_s else "Until"
         period = f"{until} {lasts} after detection"
     trigger = KillTrigger[timed.trigger.upper()]
-    return f"{period}, {file.make_fault(timed).sentence}{trigger}."
+    caption = f"{period}, {file.make_fault(timed).occurrence.sentence}{trigger}."
+    if timed.every_s:
+        caption += f" This happens {timed.times} times, once every {timed.every_s:g} s."
+    return caption
 
 
 def _is_noticeable(file: ExperimentFile) -> bool:
@@ -329,5 +331,5 @@ def _is_noticeable(file: ExperimentFile) -> bool:
     faults = [file.make_fault(timed) for timed in file.faults]
     hows = {fault.how for fault in faults if fault.scope is FaultScope.CUT}
     return len(times) == 1 >= len(hows) and all(
-        fault.kind in _PREDICTABLE_KINDS for fault in faults
+        fault.kind in _PREDICTABLE_KINDS and not fault.every_s for fault in faults
     )

@@ -20,12 +20,14 @@ class _Entry(NamedTuple):
         initial: its targets when it began.
         targets: those on which it has not been ended.
         hides: the kinds of older fault that have no effect on `targets` while it lasts.
+        is_dormant: it is a repeating fault between two occurrences, and has no effect.
     """
 
     fault: Fault
     initial: frozenset[Target]
     targets: frozenset[Target]
     hides: Collection[str]
+    is_dormant: bool = False
 
 
 class ActiveFaults:
@@ -42,16 +44,16 @@ class ActiveFaults:
 
     def __iter__(self) -> Iterator[tuple[Fault, frozenset[Target]]]:
         """Each fault with the directions or nodes that it still affects."""
-        entries = list(self._faults.values())
-        for index, (fault, _, targets, _) in enumerate(entries):
+        entries = [entry for entry in self._faults.values() if not entry.is_dormant]
+        for index, (fault, _, targets, *_) in enumerate(entries):
             hidden = [newer.targets for newer in entries[index + 1 :] if fault.kind in newer.hides]
             if (left := targets.difference(*hidden)) or not hidden:
                 yield fault, left
 
     def begin(
         self, key: object, fault: Fault, nodes: Collection[str], clients: Collection[str] = ()
-    ) -> None:
-        """Add a fault, which `end_by_key(key)` ends.
+    ) -> object:
+        """Add a fault, and return the key with which `end_by_key` ends it.
 
         Without a key, the fault replaces earlier faults of its kind: a split replaces all cuts,
         and any other fault replaces those that it covers. A link fault that it covers only in part
@@ -64,7 +66,34 @@ class ActiveFaults:
         for old_key, old in list(self._faults.items()):
             if old.fault.kind in hides and old.targets <= targets:
                 del self._faults[old_key]
-        self._faults[key or object()] = _Entry(fault, targets, targets, hides)
+        key = key or object()
+        self._faults[key] = _Entry(fault, targets, targets, hides)
+        return key
+
+    def set_dormant(self, key: object, *, is_dormant: bool) -> None:
+        """End or begin an occurrence of a repeating fault."""
+        self._faults[key] = self._faults[key]._replace(is_dormant=is_dormant)
+
+    def repeating_faults(self) -> list[Fault]:
+        """The repeating faults, even if dormant. A node fault is listed for each node."""
+        return [
+            one
+            for fault, _, targets, *_ in self._faults.values()
+            if fault.every_s
+            for one in _remaining_parts(fault, targets)
+        ]
+
+    def flapping_pairs(self, nodes: Collection[str]) -> set[tuple[str, str]]:
+        """The pairs of nodes that a repeating fault affects, and no other fault separates."""
+        flapping = set[tuple[str, str]]()
+        separated = set[tuple[str, str]]()
+        for fault, _, targets, *_ in self._faults.values():
+            pairs = {pair for target in targets for pair in _pairs_of(target, nodes)}
+            if fault.every_s:
+                flapping |= pairs
+            elif fault.scope in (FaultScope.CUT, FaultScope.PROCESS):
+                separated |= pairs
+        return flapping - separated
 
     def end_by_key(self, key: object) -> None:
         """End the fault with this key, if it is still active."""
@@ -138,15 +167,12 @@ class ActiveFaults:
 
     def healable_faults(self) -> list[Fault]:
         """The faults that `end_between` can end by name. A node fault is listed for each node."""
-        found = []
-        for fault, _, targets, _ in self._faults.values():
-            if fault.scope is FaultScope.PROCESS or fault.has_no_effect:
-                continue
-            if fault.is_link_fault:
-                found.append(fault)
-            else:
-                found += [one for one in fault.split_by_node() if one.nodes[0] in targets]
-        return found
+        return [
+            one
+            for fault, _, targets, *_ in self._faults.values()
+            if fault.scope is not FaultScope.PROCESS and not fault.has_no_effect
+            for one in _remaining_parts(fault, targets)
+        ]
 
     def is_partly_ended(self, fault: Fault) -> bool:
         """Whether an active fault has been ended on some of its links or nodes."""
@@ -193,6 +219,20 @@ class ActiveFaults:
             for link, named in effect.toxics.items():
                 toxics.setdefault(link, {}).update(named)
         return LinkEffect(refused=refused, toxics=toxics)
+
+
+def _remaining_parts(fault: Fault, targets: Collection[Target]) -> list[Fault]:
+    """A link fault itself, or a node fault for each of its nodes that is still in `targets`."""
+    if fault.is_link_fault:
+        return [fault]
+    return [one for one in fault.split_by_node() if one.nodes[0] in targets]
+
+
+def _pairs_of(target: Target, nodes: Collection[str]) -> list[tuple[str, str]]:
+    """The (caller, callee) pairs whose requests need this node or direction."""
+    if isinstance(target, Direction):
+        return [link for link, _ in target.streams]
+    return [link for link in links.all_links(nodes) if target in link]
 
 
 def _related_kinds(kind: str) -> Collection[str]:

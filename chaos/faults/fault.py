@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 
 from chaos.errors import SettingError
 from chaos.faults import links
-from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, FaultScope
+from chaos.faults.kinds import KINDS, OPTIONS, REPETITION_OPTIONS, FaultKind, FaultScope
 from chaos.faults.links import CutKind, Direction, Link, Stream, Toxic, TrafficKind
 from dynamo.core.reports.wording import list_nodes, subject_and_verb
 from dynamo.core.support.typos import probably_meant_name
@@ -26,7 +26,7 @@ _FLAGS: Final = {option.flag: name for name, option in OPTIONS.items()}
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault, without its start and duration. Invalid fields raise `SettingError`.
+    """One fault, without its start and end. Invalid fields raise `SettingError`.
 
     A link fault with a single group affects the links between that group and all other nodes.
 
@@ -38,6 +38,8 @@ class Fault:
         how: what a cut does with the bytes (`CutKind`); by default it drops them.
         percent: the percentage of packets that are lost.
         offset_s: how far the nodes' clocks are ahead.
+        every_s: if not None, the fault repeats with this period until it is ended.
+        lasts_s: the duration of each occurrence of a repeating fault.
     """
 
     kind: str
@@ -51,23 +53,45 @@ class Fault:
     size_bytes: int = 0
     percent: float = 0.0
     offset_s: float = 0.0
+    every_s: float | None = None
+    lasts_s: float | None = None
 
     def __post_init__(self) -> None:
         row = find_kind(self.kind)
-        given = {name for name in OPTIONS if getattr(self, name)}
+        given = {name for name in OPTIONS if getattr(self, name)}.difference(REPETITION_OPTIONS)
         groups_max = 2 if self.one_way else row.groups[-1]
         if not row.groups[0] <= len(self.groups) <= groups_max or given - row.options.keys():
             raise _usage_error(self.kind)
         _require_distinct(self.nodes)
-        for name, value in self.options.items():
+        for name, value in {**self.options, **self._repetition}.items():
             if not OPTIONS[name].allows(value):
                 raise SettingError(OPTIONS[name].rule)
+        if self._repetition:
+            self._require_valid_repetition()
         if self.jitter_ms > self.delay_ms:
             raise SettingError(
                 f"jitter ({self.jitter_ms} ms) must not exceed the delay ({self.delay_ms} ms)"
             )
         if self.only == TrafficKind.REPLIES and self.how == CutKind.REFUSE:
             raise SettingError("replies cannot be refused on their own; drop or stall them instead")
+
+    def _require_valid_repetition(self) -> None:
+        if not KINDS[self.kind].can_repeat:
+            raise SettingError(
+                f"{self.kind} cannot repeat, because the node must be rebuilt afterwards; inject it"
+                " once, or repeat kill instead"
+            )
+        if self.every_s is None or self.lasts_s is None:
+            raise SettingError(
+                "a repeating fault requires both a period and a duration, such as `--every-s 4"
+                " --lasts-s 1` in a command, or `every_s=4, lasts_s=1` in Python"
+            )
+        if self.every_s <= self.lasts_s:
+            raise SettingError(
+                f"the period ({self.every_s:g} s) must be longer than the fault"
+                f" ({self.lasts_s:g} s), or the fault would never end; increase every_s or reduce"
+                " lasts_s"
+            )
 
     @classmethod
     def of(cls, kind: str, *groups: str | Sequence[str], **options: Any) -> Self:  # noqa: ANN401
@@ -90,14 +114,14 @@ class Fault:
         groups = list[str]()
         options = dict[str, Any]()
         try:
-            if _FLAGS[""] in row.options:
-                options[_FLAGS[""]] = float(words.pop())
+            if _FLAGS[""] in row.options:  # this value follows the nodes
+                options[_FLAGS[""]] = float(words.pop(1))
             while words:
                 if not (word := words.pop(0)).startswith("-"):
                     groups.append(word)
                     continue
                 name = _FLAGS[word]
-                if name in options or name not in row.options:
+                if name in options or name not in (*row.options, *REPETITION_OPTIONS):
                     raise _usage_error(kind)
                 value_type = OPTIONS[name].value_type
                 options[name] = value_type is bool or value_type(words.pop(0))
@@ -130,7 +154,14 @@ class Fault:
     def sentence(self) -> str:
         """The fault in English, such as "n1 is killed", without a full stop."""
         text = KINDS[self.kind].sentence.format(**self.options, **_phrases(self))
-        return f"{text} (links {links.PAST[CutKind(self.how)]})" if self.how else text
+        if self.how:
+            text += f" (links {links.PAST[CutKind(self.how)]})"
+        return f"{text} for {self.lasts_s:g} s every {self.every_s:g} s" if self.every_s else text
+
+    @property
+    def occurrence(self) -> Self:
+        """The fault without its repetition."""
+        return replace(self, every_s=None, lasts_s=None)
 
     @property
     def scope(self) -> FaultScope:
@@ -162,11 +193,17 @@ class Fault:
     @property
     def _written_options(self) -> Mapping[str, Any]:
         defaults = KINDS[self.kind].options
-        return {
+        written = {
             name: value
             for name, value in self.options.items()
             if value or defaults[name] or not OPTIONS[name].flag
         }
+        return written | self._repetition
+
+    @property
+    def _repetition(self) -> dict[str, float]:
+        values = {name: getattr(self, name) for name in REPETITION_OPTIONS}
+        return {name: value for name, value in values.items() if value is not None}
 
     @property
     def cut_kind(self) -> CutKind:

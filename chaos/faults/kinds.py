@@ -23,7 +23,7 @@ class FaultOption(NamedTuple):
     """A fault option. Each corresponds to a field of `Fault`.
 
     Attributes:
-        flag: its flag, such as `--ms`; "" for a value that is written last, without a flag.
+        flag: its flag, such as `--ms`; "" for a value that follows the nodes without a flag.
         allows: whether a value is valid.
         rule: the valid values, in words.
     """
@@ -67,7 +67,12 @@ OPTIONS: Final = {
         lambda value: type(value) in (int, float) and abs(value) <= CLOCK_OFFSET_S_MAX,
         f"clock offset must be a number of at most {CLOCK_OFFSET_S_MAX} s in either direction",
     ),
+    "every_s": _number("--every-s", "the period (every_s)", 0.2, 600, "s"),
+    "lasts_s": _number("--lasts-s", "each occurrence (lasts_s)", 0.1, 600, "s"),
 }
+
+REPETITION_OPTIONS: Final = ("every_s", "lasts_s")
+"""The options that make a fault repeat. They belong to no particular kind."""
 
 
 class FaultScope(enum.Enum):
@@ -92,6 +97,7 @@ class FaultKind(NamedTuple):
         options: the options that it takes, with their defaults.
         toxic: makes the Toxiproxy toxic for one stream from the options. Only kinds with
             `FaultScope.TRAFFIC` have one.
+        can_repeat: false if the node must be rebuilt after each occurrence.
     """
 
     scope: FaultScope
@@ -102,6 +108,7 @@ class FaultKind(NamedTuple):
     groups: range = range(1, 2)
     options: Mapping[str, object] = {}
     toxic: Callable[..., Toxic] | None = None
+    can_repeat: bool = True
 
 
 _SIDES: Final = range(1, 1000)
@@ -232,6 +239,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         "Crash nodes and erase their disks.",
         "{nodes_are} killed, and {their_disks_are} wiped",
         recorded_as="kill",
+        can_repeat=False,
     ),
     "fill-disk": FaultKind(
         FaultScope.DISK,
@@ -254,6 +262,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         "Snapshot the nodes' disks, and restore the snapshots when the fault ends.",
         "{disks_are} rolled back to this moment when the fault ends",
         recorded_as="kill",
+        can_repeat=False,
     ),
     "clock": FaultKind(
         FaultScope.CLOCK,

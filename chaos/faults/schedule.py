@@ -2,12 +2,16 @@
 
 import enum
 from collections.abc import Sequence
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
+from chaos.errors import SettingError
 from chaos.faults.fault import Fault
 
 STUTTER_PERIOD_S: Final = 1.3
+
+START_S_MAX: Final = 600
+"""The latest time at which a user's fault may begin."""
 
 
 class KillTrigger(enum.StrEnum):
@@ -42,6 +46,22 @@ class ScheduledFault:
     def until_s(self) -> float:
         """The planned end."""
         return self.at_s + self.lasts_s
+
+    def list_occurrences(self, times: int) -> list["ScheduledFault"]:
+        """The first `times` occurrences of a repeating fault, or else just this fault.
+
+        Raises:
+            SettingError: the last occurrence would begin too late.
+        """
+        if (every_s := self.fault.every_s) is None:
+            return [self]
+        starts_s = [round(self.at_s + number * every_s, 6) for number in range(times)]
+        if starts_s[-1] > START_S_MAX:
+            raise SettingError(
+                f"the last of {times} occurrences would begin at {starts_s[-1]:g} s, but the limit"
+                f" is {START_S_MAX} s; reduce times or every_s"
+            )
+        return [replace(self, fault=self.fault.occurrence, at_s=at_s) for at_s in starts_s]
 
 
 def schedule_after_detection(fault: Fault, lasts_s: float = 6.0) -> ScheduledFault:

@@ -175,3 +175,22 @@ def test_node_is_rebuilt_after_losing_its_disk(dynamo_cluster, words):
     # Anti-entropy and read repair of the others may push the keys before n2 asks for them.
     fetched = count("n2", "move_keys_copied_total", "exchange_keys_pulled_total")
     assert fetched + count_pushed() - pushed_before > 3
+
+
+@with_each_proxy
+def test_fault_repeats_on_a_lossy_link_until_its_block_exits(dynamo_cluster):
+    def wait_until_refused(is_wanted):
+        deadline_s = time.monotonic() + 60
+        while is_refused(url) != is_wanted:
+            assert time.monotonic() < deadline_s
+            time.sleep(0.05)
+
+    url = dynamo_cluster.url("n4")
+    with dynamo_cluster.lose_packets("n1", "n2", percent=5) as output:
+        assert "lose 5% of their packets" in output
+        with dynamo_cluster.kill("n4", every_s=4, lasts_s=1) as output:
+            assert "n4 is killed for 1 s every 4 s" in output
+            for is_wanted in (True, False, True):
+                wait_until_refused(is_wanted)
+    assert peers_up(dynamo_cluster, "n4") == ALL
+    assert "every" not in str(dynamo_cluster.heal())

@@ -237,10 +237,22 @@ class FaultInjector:
     # -- the cluster -----------------------------------------------------------------------------
 
     def _begin_in_cluster(self, fault: Fault, key: object) -> FaultInterval:
-        interval = FaultInterval(fault.resolve_nodes(self._cluster.nodes), self._now_s())
+        interval = FaultInterval(fault.occurrence.resolve_nodes(self._cluster.nodes), self._now_s())
         self._cluster.add_fault(fault, key)
         self._intervals[key] = interval
+        if fault.every_s:
+            self._spawn(self._repeat(fault, key))
         return interval
+
+    async def _repeat(self, fault: Fault, key: object) -> None:
+        """Repeat a fault, and record an interval for each occurrence."""
+        first = self._intervals[key]
+        async for has_begun in self._cluster.repeat_fault(fault, key):
+            if has_begun:
+                self._intervals[key] = FaultInterval(first.fault, self._now_s())
+            else:
+                self._intervals[object()] = self._intervals.pop(key)
+            self._close_intervals()
 
     def _end_in_cluster(self, key: object) -> None:
         self._cluster.faults.end_by_key(key)

@@ -119,3 +119,17 @@ def test_lose_replies_fault_resets_only_responses_to_client():
     faults.begin(None, Fault.parse("lose-replies n2"), NODES, ["c1"])
     [(link, toxics)] = faults.link_effect(links.all_links(NODES, ["c1"])).toxics.items()
     assert (link, [*toxics.values()]) == (("c1", "n2"), [links.reset_peer(links.Stream.DOWNSTREAM)])
+
+
+def test_dormant_fault_has_no_effect_but_can_be_healed_by_name():
+    faults = in_force(words := "cut n1 n2 --every-s 4 --lasts-s 1")
+    faults.set_dormant(words, is_dormant=True)
+    assert not faults.cut_directions()
+    assert faults.repeating_faults() == faults.healable_faults() == [Fault.parse(words)]
+    faults.end_between("cut n1 n2", "", NODES)
+    assert words not in faults
+
+
+def test_pairs_that_a_lasting_fault_separates_do_not_flap():
+    faults = in_force("pause n1 --every-s 4 --lasts-s 1", "cut n1 n2")
+    assert faults.flapping_pairs(NODES) == {("n1", "n3"), ("n3", "n1")}

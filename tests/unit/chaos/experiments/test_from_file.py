@@ -1,6 +1,8 @@
 """Loading of user-written experiment files, and their error messages."""
 
+import re
 from importlib.resources import files
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -60,6 +62,51 @@ def test_sides_and_captions_are_derived_from_faults(read):
     assert experiment.faults == "Until 9 s after detection, n4 is cut off from n1, n2, n3 and n5."
     assert "at most 5% of requests fail" in experiment.hypothesis
     assert read(TEMPLATE.replace(SPLIT, '"delay n4"')).faults.startswith("For 6 s, ")
+
+
+def repeating(keys, fault="cut n1 n2"):
+    return f'faults = [{{ fault = "{fault}", {keys} }}]\nquorums = [{{ r = 2, w = 2 }}]'
+
+
+def test_repeating_fault_is_planned_once_for_each_occurrence(read):
+    experiment = read(repeating("at_s = 1, lasts_s = 2, every_s = 5, times = 3"))
+    faults = plan_of(experiment).faults
+    assert [(each.at_s, each.until_s) for each in faults] == [(1, 3), (6, 8), (11, 13)]
+    assert {(str(each.fault), each.after_detection) for each in faults} == {
+        ("cut n1 n2 --how drop", False)
+    }
+    assert "3 times, once every 5 s" in experiment.faults
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        (repeating("every_s = 6, times = 2"), r"longer than the fault \(6 s\)"),
+        (repeating("every_s = 9"), "both the keys every_s .* and times"),
+        (repeating("times = 2"), "both the keys every_s .* and times"),
+        (repeating("at_s = 0", "kill n1 --every-s 2 --lasts-s 1"), "give its table"),
+        (repeating("every_s = 9, times = 101"), "times must be an integer between 1 and 100"),
+        (repeating("every_s = 9, times = 100"), "at 891 s.*reduce times or every_s"),
+        (repeating("every_s = 9, times = 2", "wipe n1"), "wipe cannot repeat"),
+        (
+            repeating('every_s = 9, times = 3 }, { fault = "pause n1", at_s = 20', "kill n1"),
+            "both stop n1",
+        ),
+    ],
+)
+def test_invalid_repetition_error_names_table_and_cause(read, text, named):
+    with pytest.raises(SettingError, match=rf"\[\[faults\]\] number 1.*{named}"):
+        read(text)
+
+
+def test_flapping_lossy_link_of_the_manual_is_valid(read):
+    page = (Path(__file__).parents[4] / "docs/learn/your-experiments.md").read_text()
+    [text] = [text for text in re.findall("```toml\n(.*?)```", page, re.S) if "every_s" in text]
+    assert len(text.splitlines()) <= 15
+    assert [each.fault.kind for each in plan_of(read(text)).faults] == [
+        "lose-packets",
+        *["cut"] * 4,
+    ]
 
 
 def test_nodes_that_are_killed_together_restart_together(read):
