@@ -1,11 +1,14 @@
 """Starts the lab, as `dynamo chaos` or `python -m chaos`."""
 
+import os
 import sys
 import warnings
 from collections.abc import Sequence
+from pathlib import Path
 
 import click
 
+from chaos.errors import SettingError
 from chaos.report.encoding import enable_ascii_fallback
 from dynamo.system import IS_WINDOWS, explain_unix_requirement
 from dynamo.terminal.text import unescaped_stream
@@ -21,12 +24,28 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
 
         standalone_commands(arguments, prog_name=prog_name)
 
+    match arguments:
+        case ["run", name, *_] if not name.startswith("-"):
+            _reject_invalid_file(name)
+
     from chaos.cli import main
     from dynamo.client.usage_warnings import StandInWarning
 
     # The lab makes primaries unreachable on purpose.
     warnings.simplefilter("ignore", StandInWarning)
     main(arguments, prog_name=prog_name)
+
+
+def _reject_invalid_file(name: str) -> None:
+    """Report a mistake in an experiment file at once, because loading the lab takes seconds."""
+    from chaos.experiments.file_reader import is_path, read_experiment_file
+
+    try:
+        if is_path(name) and os.path.isfile(name):  # a pipe can be read only once
+            read_experiment_file(Path(name))
+    except SettingError as error:
+        click.ClickException(str(error)).show()
+        raise SystemExit(2) from None
 
 
 @click.command(

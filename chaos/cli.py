@@ -22,12 +22,19 @@ from chaos.checkers.recordings.recording import write_file
 from chaos.clusters.local.packages import CHART_PACKAGES, missing_packages, require_packages
 from chaos.commands import SEED_MAX, exec_, new, search
 from chaos.errors import LabError, RecordingError, SettingError
-from chaos.experiments.catalogue.cap import CapTradeOff
-from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, NUMPY_EXPERIMENTS, SETS
+from chaos.experiments.catalogue.index import (
+    ALL_CUTS,
+    EXPERIMENTS,
+    LESSONS,
+    NUMPY_EXPERIMENTS,
+    SETS,
+    find_experiments,
+)
 from chaos.experiments.catalogue.matrix import FAULTS, ChosenMatrix, Matrix
 from chaos.experiments.catalogue.soak import Soak
 from chaos.experiments.chosen_quorums import choose_quorums
 from chaos.experiments.experiment import Experiment
+from chaos.experiments.file_reader import built_in_files, is_path
 from chaos.experiments.paper import run as paper
 from chaos.experiments.runner import batch, files
 from chaos.experiments.runner.doctor import check_machine
@@ -165,20 +172,32 @@ def _cluster_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 @main.command("list")
-def list_() -> None:
+@click.option("--all", "lists_all", is_flag=True, help="Also list the regression experiments.")
+def list_(lists_all: bool) -> None:
     """List the built-in experiments."""
     from chaos.experiments.runner.simulated_run import find_real_requirement  # imports the store
 
-    table = Table(
-        "ID", Column("name", no_wrap=True), "simulated", "description", box=None, pad_edge=False
-    )
-    for experiment in sorted(EXPERIMENTS, key=lambda entry: entry.name != CapTradeOff.name):
-        can_simulate = "no" if find_real_requirement(experiment) else "yes"
-        title = experiment.displayed_title or experiment.title
-        table.add_row(experiment.id, experiment.name, can_simulate, title)
+    lessons = [experiment for name in LESSONS for experiment in find_experiments(name)]
+    others = [experiment for experiment in EXPERIMENTS if experiment not in lessons]
+    listed = [*lessons, *others] if lists_all else lessons
+    table = Table(Column("name", no_wrap=True), box=None, pad_edge=False)
+    for heading in [*(["ID"] if lists_all else []), "simulated", "description"]:
+        table.add_column(heading)
+    for experiment in listed:
+        table.add_row(
+            experiment.name,
+            *([experiment.id] if lists_all else []),
+            "no" if find_real_requirement(experiment) else "yes",
+            LESSONS.get(experiment.name, experiment.title),
+        )
     console = Console()
     console.print(table)
-    console.print('\nExperiments marked "yes" can also run with --simulated.', highlight=False)
+    click.echo('\nRun one with `dynamo chaos run NAME`. Those marked "yes" accept --simulated.')
+    editable = [experiment.name for experiment in listed if experiment.name in built_in_files()]
+    click.echo(f"To edit one, use `dynamo chaos new --from NAME` with: {', '.join(editable)}")
+    if not lists_all:
+        click.echo(f"`dynamo chaos list --all` adds {len(others)} regression experiments.")
+        return
     if "numpy" in missing_packages():
         names = ", ".join(NUMPY_EXPERIMENTS.values())
         click.echo(f"To add {names}, install numpy: {install_command_for_extra('chaos')}")
@@ -234,7 +253,7 @@ def run(
         raise SettingError("--section and --short apply only to `dynamo chaos run paper`")
     options["cuts"] = options["cuts"] or (SETS[name].cuts if name in SETS else ALL_CUTS)
     experiments = with_quorums or files.resolve_experiments(name)
-    title = experiments[0].name if files.is_path(name) else name
+    title = experiments[0].name if is_path(name) else name
     _perform(title, experiments, options, simulated=simulated)
 
 

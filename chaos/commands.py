@@ -16,6 +16,7 @@ from chaos.clusters.real.cluster import why_impossible_on_real_nodes
 from chaos.clusters.real.startup import NODES_MAX
 from chaos.errors import LabError, SettingError
 from chaos.experiments.file_format import TEMPLATE
+from chaos.experiments.file_reader import built_in_files
 from chaos.faults.fault import Fault
 from chaos.testing.exec_command import CommandRun, draw_schedule
 from chaos.testing.runs.cases import parse_replay
@@ -48,15 +49,28 @@ def standalone_commands() -> None:
 
 @standalone_commands.command()
 @click.argument("file", type=click.Path(path_type=Path), default="experiment.toml")
-def new(file: Path) -> None:
-    """Create an experiment file from a template."""
+@click.option("--from", "name", metavar="NAME", help="Copy this built-in experiment, such as cap.")
+def new(file: Path, name: str | None) -> None:
+    """Create an experiment file from a template, or from a built-in experiment."""
+    text = TEMPLATE if name is None else _read_built_in(name)
     file = file if file.suffix else Path(f"{file}.toml")
     try:
         with file.open("x", encoding="utf-8") as opened:
-            opened.write(TEMPLATE)
+            opened.write(text)
     except OSError as error:
         raise click.UsageError(f"cannot create {file}: {error.strerror}") from error
     click.echo(f"Edit {file}, then run: dynamo chaos run {shlex.quote(str(file))}")
+
+
+def _read_built_in(name: str) -> str:
+    files = built_in_files()
+    if name.lower() not in files:
+        raise click.BadParameter(
+            f"no built-in file is named {name!r}; choose one of {', '.join(sorted(files))}."
+            " The other experiments need more than a file can express.",
+            param_hint="--from",
+        )
+    return files[name.lower()].read_text(encoding="utf-8")
 
 
 @standalone_commands.command("exec", context_settings={"allow_interspersed_args": False})

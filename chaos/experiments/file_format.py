@@ -48,8 +48,9 @@ at_s = 0
 lasts_s = 6
 
 # `expect` limits the percentage of failed requests, stale reads, lost writes and reads with
-# siblings (refused_max, stale_max, lost_max, conflicts_max), the values of one key (siblings_max)
-# and the seconds to converge (convergence_s_max). Each limit also exists with _min.
+# siblings (refused_max, stale_max, lost_max, conflicts_max), the values of one key (siblings_max),
+# latency (median_ms_max, p99_ms_max) and the seconds to converge (convergence_s_max).
+# Each limit also exists with _min.
 [[quorums]]
 r = 2
 w = 2
@@ -71,6 +72,7 @@ _KEYS_MIN: Final = {"batches": 5, "transfers": 2}
 UNLIMITED: Final = sys.maxsize
 """The default maximum of the effects that are not percentages."""
 
+_EFFECTS_ON_VALUES: Final = ("stale", "lost", "conflicts", "siblings")
 _VALUES: Final = ("siblings", CAUSAL, "lww", LATEST)
 _PLAIN_OBJECTS: Final = (*_VALUES, "consistent")
 WORKLOADS: Final[Mapping[str, tuple[str, ...]]] = {
@@ -97,6 +99,9 @@ _Count = Annotated[int, Meta(ge=1, le=12, description="an integer between 1 and 
 _PrimaryCount = Annotated[int, Meta(ge=0, le=12, description="an integer between 0 and 12")]
 _Percent = Annotated[float, Meta(ge=0, le=100, description="a number between 0 and 100, without %")]
 _Seconds = Annotated[float, Meta(ge=0, le=600, description="a number of seconds between 0 and 600")]
+_Milliseconds = Annotated[
+    float, Meta(ge=0, le=60_000, description="a number of milliseconds between 0 and 60000")
+]
 _Siblings = Annotated[
     int, Meta(ge=1, le=1000, description="an integer between 1 and 1000 (1 means no conflict)")
 ]
@@ -198,6 +203,10 @@ class Limits(Struct, frozen=True):
     siblings_max: _Siblings = UNLIMITED
     convergence_s_min: _Seconds = 0
     convergence_s_max: _Seconds = UNLIMITED
+    median_ms_min: _Milliseconds = 0
+    median_ms_max: _Milliseconds = UNLIMITED
+    p99_ms_min: _Milliseconds = 0
+    p99_ms_max: _Milliseconds = UNLIMITED
 
     def ranges(self) -> dict[str, tuple[float, float]]:
         """The (min, max) of each effect that is limited, by the name of its keys."""
@@ -390,10 +399,10 @@ def _mistake_in(quorum: Quorum, file: ExperimentFile, nodes: int) -> str:
     for name, (least, most) in quorum.expect.ranges().items():
         if least > most:
             return f"{name}_min must not exceed {name}_max"
-        if name not in ("refused", "convergence_s") and quorum.conflicts not in _PLAIN_OBJECTS:
+        if name in _EFFECTS_ON_VALUES and quorum.conflicts not in _PLAIN_OBJECTS:
             return (
-                f"{conflicts}, only refused_min and refused_max, and convergence_s_min and"
-                " convergence_s_max can be set; the lab's invariants check the rest"
+                f"{conflicts}, only failed requests, latency and the time to converge can be"
+                f" limited; remove the limit on {name}, since the lab's invariants check the rest"
             )
         if name in ("stale", "conflicts") and not any(load.read_fraction for load in loads):
             return f"a limit on {name} requires reads; set read_fraction above 0"

@@ -2,7 +2,6 @@
 
 import tomllib
 from collections.abc import Sequence
-from importlib.resources import files
 from typing import Final, NamedTuple
 
 from chaos.clusters.local.packages import missing_packages, require_packages
@@ -45,6 +44,7 @@ from chaos.experiments.catalogue.torn_streams import TornStreams
 from chaos.experiments.catalogue.wrong_clock import WrongClock
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.file_format import validate_file
+from chaos.experiments.file_reader import built_in_files
 from chaos.experiments.from_file import build_experiment
 from chaos.faults.links import CutKind
 
@@ -63,7 +63,7 @@ def _with_numpy() -> tuple[Experiment, ...]:
 
 def _from_file(number: str, name: str) -> Experiment:
     """Load a built-in experiment from its TOML file, which has the format that users write."""
-    text = files(__package__).joinpath(f"{name}.toml").read_text(encoding="utf-8")
+    text = built_in_files()[name].read_text(encoding="utf-8")
     return build_experiment(validate_file(tomllib.loads(text)), name=name, number=number)
 
 
@@ -116,8 +116,24 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     AfterHealing(),
     _from_file("E51", "transactions"),
     Bank(),
+    _from_file("E53", "far-replica"),
     Matrix(),
 )
+
+LESSONS: Final = {
+    "cap": "During a partition, a setting gives up either availability or consistency",
+    "far-replica": "Even without failures, fresh reads cost latency",
+    "half-split": "A quorum counts a key's replicas, not the cluster's nodes",
+    "quorum-is-not-atomic": "R + W > N does not make reads and writes linearizable",
+    "cart": "Siblings keep every concurrent write, but a removed item can reappear",
+    "wrong-clock": "Last write wins loses writes when a clock is wrong",
+    "data-types": "Counters and sets merge without the client's help",
+    "bank": "Only transactions keep an invariant across keys",
+    "hinted-handoff": "Stand-ins keep writes for a replica that is down",
+    "after-healing": "Reads can stay stale after a partition has healed",
+    "power-cut": "An acknowledged write is on disk",
+}
+"""The experiments to begin with, and what each teaches. The others guard against regressions."""
 
 ALL_CUTS: Final = tuple(str(kind) for kind in CutKind)
 

@@ -29,6 +29,7 @@ from chaos.experiments.measurements.impact import (
     check_writes,
     count_most_siblings,
 )
+from chaos.experiments.measurements.latency import measure_latency
 from chaos.report.recovery import measure_recovery
 from chaos.report.times import fault_spans, requests_under_load
 from chaos.report.words import percent
@@ -67,6 +68,8 @@ _COSTS: Final = {
 _AMOUNTS: Final = {
     "siblings": "the key with the most siblings has {range}",
     "convergence_s": "replicas converge in {range} s",
+    "median_ms": "the median latency is {range} ms",
+    "p99_ms": "the 99th percentile of latency is {range} ms",
 }
 """The wording of the other costs."""
 
@@ -220,7 +223,7 @@ def _describe_unchecked_writes(trial: Trial, quorum: Quorum, cases: Sequence[_Ca
 
 
 def _check_amount(trial: Trial, quorum: Quorum, cost: str) -> RuleOutcome:
-    """Check the expected number of siblings, or the expected time to converge."""
+    """Check the expected number of siblings, the latency, or the time to converge."""
     least, most = quorum.expect.ranges()[cost]
     rule = Rule(describe_expectation(quorum, cost), "measurement", needs_cases=True)
     if cost == "siblings":
@@ -228,6 +231,8 @@ def _check_amount(trial: Trial, quorum: Quorum, cost: str) -> RuleOutcome:
         if siblings is None:
             return rule.judge(trial)
         return rule.judge(trial, 1, {"most_siblings": siblings}, holds=least <= siblings <= most)
+    if cost in ("median_ms", "p99_ms"):
+        return _check_latency(trial, quorum, cost, rule)
     time = measure_recovery(trial, quorum.mode.name)
     if time is None:
         return rule.judge(trial, unknown="the time to converge was not measured")
@@ -242,6 +247,21 @@ def _check_amount(trial: Trial, quorum: Quorum, cost: str) -> RuleOutcome:
     if time.outcome is RecoveryOutcome.INTERRUPTED and time.seconds <= most:
         return rule.judge(trial, unknown=f"{remark}, when the next fault began")
     return rule.judge(trial, 1, holds=False, remark=remark)
+
+
+def _check_latency(trial: Trial, quorum: Quorum, statistic: str, rule: Rule) -> RuleOutcome:
+    """Check the latency of reads or of writes during the fault, whichever is higher."""
+    least, most = quorum.expect.ranges()[statistic]
+    times_ms = [
+        getattr(latency, statistic)
+        for row in measure_latency([trial])
+        if row.mode == quorum.mode.name
+        for latency in (row.reads_during_fault, row.writes_during_fault)
+        if latency is not None
+    ]
+    if not times_ms:
+        return rule.judge(trial, unknown="no request succeeded during the fault")
+    return rule.judge(trial, 1, {statistic: max(times_ms)}, holds=least <= max(times_ms) <= most)
 
 
 def _describe_example(case: _Case, cost: _Cost) -> Breach:

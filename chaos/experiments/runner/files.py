@@ -14,29 +14,16 @@ from chaos.experiments.catalogue.index import find_experiments
 from chaos.experiments.catalogue.matrix import ChosenMatrix, Matrix
 from chaos.experiments.chosen_quorums import ChosenQuorums, choose_quorums
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.file_format import validate_file
+from chaos.experiments.file_reader import is_path, read_experiment_file
 from chaos.experiments.from_file import FileExperiment, build_experiment
-from dynamo.errors import ConfigError
-from dynamo.settings.toml_files import read_toml
 
 
 def read_experiment(path: Path) -> FileExperiment:
     """Load an experiment file. Raises `SettingError`, which says where in the file a mistake is."""
-    try:
-        text, tables = read_toml(path)
-        file = validate_file(tables)
-    except ConfigError as error:
-        raise SettingError(str(error)) from error
-    except SettingError as error:
-        raise SettingError(f"{path}: {error}") from error
+    text, file = read_experiment_file(path)
     name = re.sub(r"[^\w-]+", "-", path.stem)[:60]
     is_plain = path.is_absolute() or (path.suffix and not str(path).startswith("-"))
     return build_experiment(file, name=name, path=str(path) if is_plain else f"./{path}", text=text)
-
-
-def is_path(name: str) -> bool:
-    """Whether an argument is a file path. No built-in experiment has a dot or slash in its name."""
-    return "." in name or "/" in name
 
 
 def resolve_experiments(name: str) -> Sequence[Experiment]:

@@ -59,6 +59,7 @@ from dynamo.system.processes import count_available_cores
 from dynamo.version import VERSION
 
 _LAST_LOOK_S_MAX: Final = 15.0
+_UNTESTED: Final = "the links"
 _PROBLEMS_MAX: Final = 20
 
 OpenedStore = tuple[Deployment, tuple[SelfTestResult, ...]]
@@ -195,9 +196,21 @@ async def _opened(
     deployment = DEPLOYMENTS[plan.store](plan, directory, clock_s, api, wiring)
     async with AsyncExitStack() as stack:
         async with first_error_task_group() as group:
-            probing = group.create_task(run_probes(api))
+            probing = group.create_task(_self_test(api))
             await stack.enter_async_context(run_deployment(deployment))
-        yield deployment, probing.result()
+        probes = probing.result()
+        if probes[0].name == _UNTESTED:  # the starting nodes may have used all the CPU time
+            probes = await _self_test(api)
+        yield deployment, probes
+
+
+async def _self_test(api: ToxiproxyClient) -> tuple[SelfTestResult, ...]:
+    """Probe the proxies. If that is impossible, the trial is still recorded, but is INVALID."""
+    try:
+        return await run_probes(api)
+    except MeshError as error:
+        advice = "stop other programs or add --simulated, and check with `dynamo chaos doctor`"
+        return (SelfTestResult(name=_UNTESTED, passed=False, description=f"{error}; {advice}"),)
 
 
 async def perform_trial(

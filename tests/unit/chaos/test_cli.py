@@ -17,7 +17,7 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import RunMetadata, save_run, save_trial
 from chaos.cli import main
 from chaos.errors import ServerMissing
-from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS
+from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, LESSONS
 from chaos.experiments.runner import batch
 from chaos.experiments.runner.batch import ExperimentBatch
 from chaos.experiments.runner.real_run import RunRequest
@@ -148,13 +148,19 @@ def test_exit_status_reflects_verdict(
     assert typed("report", str(tmp_path)).exit_code == status
 
 
-def test_all_experiments_are_listed() -> None:
+def test_list_shows_only_the_lessons() -> None:
     output = typed("list").output
+    assert re.findall(r"^([\w-]+) +(?:yes|no) ", output, re.M) == list(LESSONS)
+    assert "--all" in output
+
+
+def test_all_experiments_are_listed() -> None:
+    output = typed("list", "--all").output
     assert all(one.name in output and one.id in output for one in EXPERIMENTS)
     assert "quick: E0 E1" in output
-    marks = dict(re.findall(r"^\w+ +([\w-]+) +(yes|no) ", output, re.M))
+    marks = dict(re.findall(r"^([\w-]+) +\w+ +(yes|no) ", output, re.M))
     assert len(marks) == len(EXPERIMENTS)
-    assert next(iter(marks)) == "cap"
+    assert list(marks)[: len(LESSONS)] == list(LESSONS)
     assert (marks["half-split"], marks["hinted-handoff"]) == ("yes", "no")
 
 

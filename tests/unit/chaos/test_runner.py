@@ -3,6 +3,7 @@
 import itertools
 import json
 from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import cast
 
@@ -17,7 +18,7 @@ from chaos.checkers.recordings.recording import (
 )
 from chaos.clusters.local import waiting
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
-from chaos.errors import ClusterError, RecordingError
+from chaos.errors import ClusterError, MeshError, RecordingError
 from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.runner import real_run
 from chaos.experiments.runner.real_run import (
@@ -272,3 +273,23 @@ async def test_interrupted_run_keeps_command_but_cannot_be_loaded(
     assert read_run(tmp_path).command == order.command
     with pytest.raises(RecordingError, match="cannot read"):
         load_recording(tmp_path)
+
+
+@pytest.mark.parametrize("timeouts", [1, 2])
+async def test_self_test_that_times_out_is_repeated_and_then_recorded(
+    timeouts, monkeypatch, tmp_path
+):
+    attempts = itertools.count(1)
+
+    async def run_probes(api):
+        if next(attempts) <= timeouts:
+            raise MeshError("link self-test could not run: timed out")
+        return (SelfTestResult(name="drop", passed=True, description=""),)
+
+    [plan, *_] = Baseline().plan_trials(["drop"], 1)
+    monkeypatch.setattr(real_run, "run_probes", run_probes)
+    monkeypatch.setattr(real_run, "DEPLOYMENTS", {plan.store: lambda *_: None})
+    monkeypatch.setattr(real_run, "run_deployment", nullcontext)
+    async with real_run._opened(None, ClusterOverrides(), plan, tmp_path, float) as (_, [probe]):
+        assert probe.passed == (timeouts == 1)
+        assert probe.passed or "--simulated" in probe.description

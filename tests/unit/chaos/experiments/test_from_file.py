@@ -15,6 +15,7 @@ from chaos.errors import SettingError
 from chaos.experiments import file_format
 from chaos.experiments.catalogue import index
 from chaos.experiments.file_format import TEMPLATE, validate_file
+from chaos.experiments.file_reader import built_in_files
 from chaos.experiments.from_file import build_experiment
 from chaos.experiments.runner.files import read_experiment
 from chaos.faults.schedule import KillTrigger
@@ -54,6 +55,23 @@ def test_new_command_writes_valid_file_and_never_overwrites(tmp_path):
     path.write_text("edited")
     assert CliRunner().invoke(main, ["new", str(path)]).exit_code == 2
     assert path.read_text() == "edited"
+
+
+@pytest.mark.parametrize("name", sorted(built_in_files()))
+def test_new_command_copies_built_in_experiment(name, tmp_path):
+    path = tmp_path / "mine.toml"
+    assert CliRunner().invoke(main, ["new", "--from", name.upper(), str(path)]).exit_code == 0
+    [original] = index.find_experiments(name)
+    copied, planned = (one.plan_trials(["drop"], 1)[0] for one in (read_experiment(path), original))
+    assert (copied.faults, copied.modes) == (planned.faults, planned.modes)
+    assert copied.clients == planned.clients
+
+
+@pytest.mark.parametrize("name", ["cart", "../catalogue/half-split", ""])
+def test_new_command_names_the_experiments_that_have_a_file(name, tmp_path):
+    result = CliRunner().invoke(main, ["new", "--from", name, str(tmp_path / "mine.toml")])
+    assert (result.exit_code, list(tmp_path.iterdir())) == (2, [])
+    assert "far-replica" in result.output
 
 
 def test_sides_and_captions_are_derived_from_faults(read):
@@ -173,7 +191,7 @@ def test_file_with_windows_line_endings_and_encoding_gives_same_plan(read, encod
         ("stale_max = 0", "siblings_max = 0", "siblings_max must be .*1 means no conflict"),
         ("read_fraction = 0.5", 'workload = "serial-updates"\nplacement = "minority"', "keys = 16"),
         ("keys = 40", "burst = 2", "accepts only rate_hz, keys, read_fraction"),
-        ('= "siblings"', '= "set"', "only refused_min and refused_max"),
+        ('= "siblings"', '= "set"', "remove the limit on lost"),
         ('= "siblings"', '= "lww"\ntoken = true', "token must be false"),
         ("pr = 2 ", "load = [{}, {}]", "number 2: a workload is listed more than once"),
         ("pr = 2 ", "load = { key = 3 }", "quorums.. number 2: .*did you mean 'keys'"),

@@ -85,6 +85,31 @@ def test_conflicts_can_be_limited_even_if_no_client_read_them_all(limits, verdic
 
 
 @pytest.mark.parametrize(
+    ("limits", "verdict"),
+    [
+        (Limits(median_ms_max=25), Verdict.PASS),
+        (Limits(median_ms_max=15), Verdict.FAIL),
+        (Limits(median_ms_min=25), Verdict.FAIL),
+        (Limits(p99_ms_max=250), Verdict.FAIL),
+        (Limits(p99_ms_min=250, p99_ms_max=350), Verdict.PASS),
+    ],
+)
+def test_latency_limit_applies_to_the_slower_of_reads_and_writes_during_the_fault(limits, verdict):
+    history = HistoryBuilder(head={"faults": (fault("delay", 1.0, 5.0, "n1->n3"),)})
+    written = history.write("before the fault", at=(0.1, 0.9))
+    for at_s in 2, 3, 4:
+        history.write("slow", key="other", at=(at_s, at_s + 0.02))
+        history.read(written, at=(at_s, at_s + (0.3 if at_s == 4 else 0.001)))
+    assert verdict_for(limits, history.trial()) is verdict
+
+
+def test_latency_limit_is_not_met_by_failed_requests():
+    history = HistoryBuilder(head={"faults": (fault("cut", 0.5, 5.0, "n1->n3"),)})
+    history.write("failed", outcome=FAIL)
+    assert verdict_for(Limits(p99_ms_max=1000), history.trial()) is Verdict.INVALID
+
+
+@pytest.mark.parametrize(
     ("outcome", "seconds", "verdict"),
     [
         (RecoveryOutcome.CONVERGED, 1, Verdict.PASS),
