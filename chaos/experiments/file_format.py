@@ -25,7 +25,7 @@ from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
 from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.faults.switches import SWITCHES, ScheduledSwitches
-from chaos.workloads.serial_updates import PLACED_KEYS_MAX
+from chaos.workloads.sizes import PLACED_KEYS_MAX
 from dynamo.core.quorums.quorum import majority
 from dynamo.core.support.typos import probably_meant_name
 

@@ -53,6 +53,7 @@ OUTCOME_COLOURS: Final[dict[Outcome, str]] = {
 FAULT_COLOURS: Final[dict[str, str]] = {
     "cut": FAIL,
     "latency": INFO,
+    "loss": INFO,
     "slow-disk": INFO,
     "bandwidth": INFO,
     "torn": STALE,

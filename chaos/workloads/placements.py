@@ -8,13 +8,10 @@ result. Stratified sampling gives every placement its true share of both the key
 from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable, Iterable, Mapping
 from random import Random
-from typing import Final, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from chaos.checkers.recordings.recording import Placement
 from chaos.workloads.workload import Workload
-
-CANDIDATE_KEYS: Final = 64
-"""One key for each ring partition, once a load's seed has renamed them into distinct partitions."""
 
 _Item = TypeVar("_Item")
 

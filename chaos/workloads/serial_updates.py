@@ -2,21 +2,17 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from random import Random
-from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.workloads.clients.lab_client import LabClient, Reply
 from chaos.workloads.placements import (
-    CANDIDATE_KEYS,
     StratifiedSampler,
     count_primaries_on,
     select_in_proportion,
 )
+from chaos.workloads.sizes import CANDIDATE_KEYS
 from chaos.workloads.workload import Workload, assign_writers
-
-PLACED_KEYS_MAX: Final = {"proportional": CANDIDATE_KEYS, "minority": 16}
-"""The most keys that each `placement` of an experiment file can provide."""
 
 
 class SerialUpdates(Workload):

@@ -1,7 +1,13 @@
-"""Random value sizes, for workloads that do not measure the effect of size."""
+"""The sizes of workloads: how many keys they can place, and how large their values are."""
 
 from random import Random
 from typing import Final
+
+CANDIDATE_KEYS: Final = 64
+"""One key for each ring partition, once a load's seed has renamed them into distinct partitions."""
+
+PLACED_KEYS_MAX: Final = {"proportional": CANDIDATE_KEYS, "minority": 16}
+"""The most keys that each `placement` of an experiment file can provide."""
 
 _FILLED_BYTES_MIN: Final = 4 * 1024
 _FILLED_BYTES_MAX: Final = 400 * 1024

@@ -17,12 +17,12 @@ from chaos.checkers.recordings.transfers import (
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.clients.redis import CommandError
 from chaos.workloads.placements import (
-    CANDIDATE_KEYS,
     StratifiedSampler,
     count_primaries_on,
     select_in_proportion,
 )
 from chaos.workloads.redis_clients import send_command
+from chaos.workloads.sizes import CANDIDATE_KEYS
 from chaos.workloads.workload import Workload
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client

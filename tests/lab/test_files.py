@@ -115,3 +115,13 @@ def test_switches_keep_replicas_stale_until_a_mechanism_is_enabled(option, monke
     assert total(compared, "healed") == total(compared, "anti-entropy is enabled")
     assert total(compared, "healed") < total(compared, "quiet")
     assert total("hints_delivered_total", "quiet") == 0 < trial.head.hints["delivered"]
+
+
+def test_mistake_in_file_is_reported_before_the_lab_is_loaded():
+    Path("mine.toml").write_text("nodse = 3")
+    command = [sys.executable, "-X", "importtime", "-m", "chaos", "run", "mine.toml"]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 2
+    assert "Error: mine.toml: unknown key 'nodse'; did you mean 'nodes'?" in done.stderr
+    assert not re.search(r"\| +(aiohttp|rich|chaos\.cli|dynamo\.node)$", done.stderr, re.M)

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from chaos.checkers.recordings.recording import load_recording
 from chaos.cli import main
+from chaos.experiments.file_reader import built_in_files
 from chaos.experiments.runner.batch import replay_arguments
 
 pytestmark = pytest.mark.trial
@@ -85,10 +86,9 @@ def test_quorums_are_the_rows_of_the_map(tmp_path, command, field):
 
 
 @pytest.mark.costly("lab/test_own_settings.py", "test_experiment_file_report_draws_the_map")
-def test_documented_file_gives_the_results_of_cap(tmp_path, monkeypatch):
+def test_built_in_file_gives_the_results_of_cap(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "matplotlib", None)
-    page = (SAMPLE.parents[1] / "docs/learn/your-experiments.md").read_text()
-    [text] = [block for block in re.findall(r"```toml\n(.*?)```", page, re.S) if "serial" in block]
+    text = built_in_files()["cap"].read_text()
     assert "lasts_s = 9" in text
     file = tmp_path / "mine.toml"
     file.write_text("report = []\n" + text.replace("lasts_s = 9", "lasts_s = 3"))

@@ -1,7 +1,6 @@
 """Loading of user-written experiment files, and their error messages."""
 
 import re
-from importlib.resources import files
 from pathlib import Path
 
 import pytest
@@ -63,8 +62,10 @@ def test_new_command_copies_built_in_experiment(name, tmp_path):
     assert CliRunner().invoke(main, ["new", "--from", name.upper(), str(path)]).exit_code == 0
     [original] = index.find_experiments(name)
     copied, planned = (one.plan_trials(["drop"], 1)[0] for one in (read_experiment(path), original))
-    assert (copied.faults, copied.modes) == (planned.faults, planned.modes)
-    assert copied.clients == planned.clients
+    assert ([*copied.faults], copied.clients) == ([*planned.faults], planned.clients)
+    assert [(mode.r, mode.w, mode.sloppy, mode.conflicts) for mode in copied.modes] == [
+        (mode.r, mode.w, mode.sloppy, mode.conflicts) for mode in planned.modes
+    ]
 
 
 @pytest.mark.parametrize("name", ["cart", "../catalogue/half-split", ""])
@@ -227,9 +228,8 @@ def test_invalid_file_does_not_start_run(tmp_path):
     assert not (tmp_path / "runs").exists()
 
 
-SHIPPED = [
-    one for one in files("chaos.experiments.catalogue").iterdir() if one.name.endswith(".toml")
-]
+# `cap` is a program. tests/lab/test_own_settings.py compares its results with those of its file.
+SHIPPED = [file for name, file in sorted(built_in_files().items()) if name != "cap"]
 
 
 @pytest.mark.parametrize("shipped", SHIPPED, ids=lambda one: one.name)

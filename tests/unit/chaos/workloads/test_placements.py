@@ -4,7 +4,8 @@ from collections import Counter
 from random import Random
 
 from chaos.experiments.trial.plan import PARTITIONS
-from chaos.workloads.placements import CANDIDATE_KEYS, StratifiedSampler, select_in_proportion
+from chaos.workloads.placements import StratifiedSampler, select_in_proportion
+from chaos.workloads.sizes import CANDIDATE_KEYS
 
 STRATA = {f"k{number}": stratum for number, stratum in enumerate([0] * 6 + [1] * 39 + [2] * 19)}
 
