@@ -19,7 +19,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.reads.latencies import PeerLatencies
-from dynamo.node.requests.reads.quorum_read import ReadServices, read_for_repair
+from dynamo.node.requests.reads.quorum_read import QuorumRead, ReadServices, read_for_repair
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGets
 
@@ -53,7 +53,16 @@ class BackgroundReadRepair:
         self._timer: asyncio.TimerHandle | None = None
         self._keys_in_repair: set[bytes] = set()
 
-    def schedule_check(self, node: NodeId, key: bytes, clock: bytes, n: int) -> None:
+    def check_primaries_missed_by(self, read: QuorumRead) -> None:
+        """Schedule a check of each primary that has not answered a successful read."""
+        if read.choice is None:  # it has asked all nodes, and repairs them itself
+            return
+        clock = next(iter(read.clocks.values()))
+        for node in read.choice.bits:
+            if node not in read.replies and node not in read.route.preference.newcomers:
+                self._schedule_check(node, read.key, clock, read.quorum.n)
+
+    def _schedule_check(self, node: NodeId, key: bytes, clock: bytes, n: int) -> None:
         """Soon ask a primary for a key's vector clock, and repair the key unless it is `clock`."""
         expected = self._open.get(node)
         if expected is None:
