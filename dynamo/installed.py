@@ -5,10 +5,10 @@ A feature must follow those that it needs.
 
 from typing import Final
 
+from dynamo.api.api import ApiFeature
 from dynamo.features.dumps.feature import Dumps
 from dynamo.features.redis.feature import Redis
 from dynamo.features.regions.feature import Regions
 from dynamo.features.watches.feature import Watches
-from dynamo.node.feature import Feature
 
-FEATURES: Final[tuple[type[Feature], ...]] = (Redis, Watches, Dumps, Regions)
+FEATURES: Final[tuple[type[ApiFeature], ...]] = (Redis, Watches, Dumps, Regions)

@@ -24,7 +24,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
-from dynamo.http.server.server import HttpServer
+from dynamo.http.server.server import HttpServer, build_feature_servers
 from dynamo.installed import FEATURES
 from dynamo.local.processes import (
     REMOVED_STATUS,
@@ -308,8 +308,7 @@ async def _serving(
         put_away.callback(api.stop)
         http = HttpServer(api, clients)
         node.servers.append(http)
-        for feature in node.features:
-            node.servers += feature.client_servers(api, http.connections, clients.backlog, Listener)
+        node.servers += build_feature_servers(api, http.connections, clients.backlog, Listener)
         put_away.callback(http.dispatcher.stop)
         put_away.push_async_callback(node.drain)
         # Listen before joining, so that clients get a "joining" error instead of a closed port.

@@ -8,7 +8,7 @@ from typing import Final
 
 from chaos.simulation.world import Machine, World
 from dynamo.core.ids import Address
-from dynamo.http.server.server import HttpServer
+from dynamo.http.server.server import HttpServer, build_feature_servers
 from dynamo.net.listener import Listener
 from dynamo.net.open_files import CLIENTS_MOST
 from dynamo.rpc.wire import ListeningPort, Wire
@@ -42,10 +42,7 @@ async def _open_ports(machine: Machine, wire: Wire) -> None:
     listener = partial(_SimulatedListener, wire)
     http = HttpServer(api, CLIENTS_MOST, listener)
     node.servers.append(http)
-    for feature in node.features:
-        node.servers += feature.client_servers(
-            api, http.connections, CLIENTS_MOST.backlog, listener
-        )
+    node.servers += build_feature_servers(api, http.connections, CLIENTS_MOST.backlog, listener)
     for server in node.servers:
         await server.start()
 

@@ -33,7 +33,8 @@ from dynamo.api.saturation import SaturationMeter
 from dynamo.api.transactions import TransactionService
 from dynamo.api.users import UserAdmin
 from dynamo.core.reports.traffic_rankings import ClientProtocol
-from dynamo.node.feature import Feature as Feature
+from dynamo.node.feature import Feature
+from dynamo.node.node import ClientServer as ClientServer
 from dynamo.node.node import Node
 from dynamo.node.work_budget import WorkShare as WorkShare
 from dynamo.process.ticks import time_to_next_tick_s
@@ -61,6 +62,22 @@ class OpenStreams:
 
     def set_stopping(self, *, is_stopping: bool) -> None:
         """End all streams and refuse new ones, or accept them again."""
+
+
+class ApiFeature(Feature):
+    """A feature with services for its front ends.
+
+    Attributes:
+        streams: its responses that stay open, if it has any. Only one feature may have them.
+    """
+
+    streams: OpenStreams | None = None
+
+    def __init__(self, node: Node) -> None:
+        """Build its parts and hooks."""
+
+    def add_services(self, api: "Api", node: Node) -> None:
+        """Add its services to `api.installed`."""
 
 
 class Api:
@@ -162,11 +179,13 @@ class Api:
         node.statistics.add(self.logins.metrics())
         self.readiness = ReadinessCheck(node, self.admin)
         self.streams = OpenStreams()
-        self.features = node.features
+        self.features = [feature for feature in node.features if isinstance(feature, ApiFeature)]
         self.installed = node.installed
         self._tick_timer: asyncio.TimerHandle | None = None
-        for feature in node.features:
+        for feature in self.features:
             feature.add_services(self, node)
+            self.streams = feature.streams or self.streams
+        node.traffic.read_watch_count = lambda: self.streams.stream_count
 
     @property
     def epoch(self) -> int:

@@ -1,7 +1,7 @@
 """Buckets and bucket types: their properties, and lists of what they hold."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Set
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -43,8 +43,7 @@ class BucketService:
         self._modes = node.modes
         self._changes = node.bucket_properties
         self._key_lister = node.key_lister
-        # Only a dump's reader can prove that a bucket is empty, and so spare it a warning.
-        self.find_empty: Callable[[Set[Bucket]], Awaitable[set[Bucket]]] = _find_none
+        self._find_empty = node.hooks.find_empty
         self._flusher = node.flusher
         self._counter = node.key_counter
         self._view = node.view
@@ -122,7 +121,7 @@ class BucketService:
         empty = set[Bucket]()
         with suppress(TimeoutError, DynamoError):  # if the check fails, warn anyway
             async with asyncio.timeout(_EMPTY_CHECK_S_MAX):
-                empty = await self.find_empty({bucket})
+                empty = await self._find_empty({bucket})
         if not empty:
             warnings.append(
                 f"{WarningCode.HIDDEN_SIBLINGS}: reads now show only one value of each key, and the"
@@ -222,7 +221,3 @@ def _warn_of_unconfirmed(nodes: list[NodeId], warnings: list[str] | None) -> Non
             f"{WarningCode.UNCONFIRMED_CHANGE}: {list_nodes(nodes)} did not confirm the change,"
             " and may use the previous properties until shortly after reconnecting"
         )
-
-
-async def _find_none(_buckets: Set[Bucket]) -> set[Bucket]:
-    return set()

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from dynamo.api.api import Feature
+from dynamo.api.api import ApiFeature
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.http.openapi.answers import HEADERS, RESPONSES
 from dynamo.http.openapi.parameters import PARAMETERS
@@ -22,7 +22,7 @@ from dynamo.http.openapi.schemas import (
     texts,
 )
 from dynamo.http.routes.route import TAGS
-from dynamo.http.routes.table import routes_with
+from dynamo.http.routes.table import HttpFeature, routes_with
 
 _ABOUT = """\
 A leaderless key-value store based on Amazon's Dynamo. Its HTTP API is compatible with Riak KV, and
@@ -57,9 +57,12 @@ _SCHEMAS: Final[Mapping[str, Json]] = {
 }
 
 
-def openapi_document(version: str, features: Sequence[type[Feature]]) -> Json:
+def openapi_document(version: str, features: Sequence[type[ApiFeature]]) -> Json:
     """The OpenAPI document, for this version of the program with these features."""
-    of_features = {name: schema for one in features for name, schema in one.schemas.items()}
+    schemas = dict(_SCHEMAS)
+    for feature in features:
+        if issubclass(feature, HttpFeature):
+            schemas |= feature.schemas
     return {
         "openapi": "3.1.0",
         "info": {
@@ -79,7 +82,7 @@ def openapi_document(version: str, features: Sequence[type[Feature]]) -> Json:
         "security": [{}, {"basic": []}],
         "components": {
             "securitySchemes": {"basic": {"type": "http", "scheme": "basic"}},
-            "schemas": {**_SCHEMAS, **of_features, **reports.schemas()},
+            "schemas": schemas | reports.schemas(),
             "parameters": PARAMETERS,
             "headers": HEADERS,
             "responses": RESPONSES,
@@ -87,7 +90,7 @@ def openapi_document(version: str, features: Sequence[type[Feature]]) -> Json:
     }
 
 
-def _paths(features: Sequence[type[Feature]]) -> dict[str, dict[str, Json]]:
+def _paths(features: Sequence[type[ApiFeature]]) -> dict[str, dict[str, Json]]:
     paths: dict[str, dict[str, Json]] = {}
     for route in routes_with(features):
         for method in route.methods:
@@ -96,6 +99,6 @@ def _paths(features: Sequence[type[Feature]]) -> dict[str, dict[str, Json]]:
 
 
 @cache
-def openapi_document_bytes(version: str, features: tuple[type[Feature], ...]) -> bytes:
+def openapi_document_bytes(version: str, features: tuple[type[ApiFeature], ...]) -> bytes:
     """The OpenAPI document as JSON, built on first use."""
     return msgspec.json.encode(openapi_document(version, features))

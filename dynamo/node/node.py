@@ -97,7 +97,7 @@ class Node(NodeAssembly):
         planner: PlacementComputeRunner | None = None,
         region_wire: RegionWire | None = None,
         repairs: RepairSwitches | None = None,
-        features: Sequence[type[Feature]] = (),
+        features: Sequence[Callable[["Node"], Feature]] = (),
     ) -> None:
         """Create the node on the running event loop; `start` starts it.
 

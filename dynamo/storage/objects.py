@@ -109,7 +109,7 @@ class ObjectStore(ObjectReader):
         space: tracks the free disk space, and delays writes while it is low.
         unverified: the keys whose lost records were replaced, perhaps by older states.
         dead_spans: the runs of deleted and expired objects that queries have found.
-        on_written: called with the keys of each batch of writes that is coordinated here.
+        on_written: each is called with the keys of each batch of writes that is coordinated here.
         on_stored: each is called with the encoded key and state of each change, once it is durable.
         on_concurrent: called with the key, the held and the merged state of each merge that has
             changed a copy, and left values of several actors in it.
@@ -150,7 +150,7 @@ class ObjectStore(ObjectReader):
         self.unverified = UnverifiedKeys(engine, self.is_lost)
         self.dead_spans = DeadSpans(engine, _TABLE)
         self._derived_tables = [self.chunks, *derived_tables, self.large]
-        self.on_written: Callable[[Collection[bytes]], None] | None = None
+        self.on_written: list[Callable[[Collection[bytes]], None]] = []
         self.on_stored: list[Callable[[bytes, bytes], None]] = []
         self.on_concurrent: Callable[[bytes, Siblings, Siblings], None] = lambda *_: None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
@@ -435,8 +435,8 @@ class ObjectStore(ObjectReader):
         # If the batch writes a key twice, the second state contains the first. So the first write
         # may survive even a failed commit, whose error must not claim that it had no effect.
         self._commit(batch.values(), on_done, {}, may_be_definite=len(states) <= len(batch))
-        if self.on_written is not None:
-            self.on_written(batch.keys())
+        for listener in self.on_written:
+            listener(batch.keys())
         return states
 
     def drop_unread_objects(self, digests: Mapping[bytes, int], on_done: OnCommit) -> int:

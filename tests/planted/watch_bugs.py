@@ -16,13 +16,11 @@ from dynamo.features.watches.rules import key_states
 from dynamo.features.watches.rules.interests import Interest
 from dynamo.features.watches.rules.key_states import KeyProgress
 from dynamo.features.watches.rules.pending_changes import PendingChanges
-from dynamo.storage.hints.hints import HintStore
 from tests.planted.replacing import replaced
 
 
 def does_not_report_hints():
-    never_set = property(lambda _store: None, lambda _store, _callback: None)
-    return patch.object(HintStore, "on_stored", never_set, create=True)
+    return patch.object(ChangeReporter, "_on_hint_stored", lambda _reporter, _key, _state: None)
 
 
 def does_not_repeat_lost_reports():

@@ -10,13 +10,14 @@ from dynamo.features.dumps.node.chunk_dumper import ChunkDumper
 from dynamo.features.dumps.node.dump_reader import DumpReader
 from dynamo.features.dumps.node.dump_restorer import DumpRestorer
 from dynamo.features.dumps.node.lock_tracker import LockTracker
+from dynamo.http.routes.table import HttpFeature
 from dynamo.node.calls import in_background
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
-from dynamo.node.feature import Feature
+from dynamo.node.feature import FeatureHooks
 from dynamo.node.node import Node
 
 
-class Dumps(Feature):
+class Dumps(HttpFeature):
     """Reads and restores pages of keys, and tracks the locks of transactions for dumps."""
 
     routes = (*dump_routes.routes(), *transfer_routes.routes())
@@ -36,9 +37,10 @@ class Dumps(Feature):
         chunks = ChunkDumper(view, node.chunks)
         update = node.coordinator.update
         resolve = node.lock_resolver.resolve_if_locked
-        node.installed.add(
+        reader = node.installed.add(
             DumpReader(view, node.time, for_dumps, chunks, node.ask_hints, ctx.work_budget, resolve)
         )
+        self.hooks = FeatureHooks(find_empty=reader.find_empty)
         node.installed.add(ChangeCollector(node, for_dumps))
         self._tracker = node.installed.add(LockTracker(node))
         self.parts = [self._tracker]
@@ -48,7 +50,6 @@ class Dumps(Feature):
 
     def add_services(self, api: Api, node: Node) -> None:
         api.installed.add(DumpService(node))
-        api.buckets.find_empty = node.installed[DumpReader].find_empty
 
     async def close(self) -> None:
         self._tracker.close()

@@ -10,12 +10,13 @@ from dynamo.features.redis.node.pubsub.broker import Broker
 from dynamo.features.redis.node.script_runner import ScriptRunner
 from dynamo.features.redis.server.server import RespServer
 from dynamo.http.server.clients import ClientConnections
+from dynamo.http.server.server import ServerFeature
 from dynamo.net.listener import MakeListener
-from dynamo.node.feature import Feature
+from dynamo.node.feature import FeatureHooks
 from dynamo.node.node import ClientServer, Node
 
 
-class Redis(Feature):
+class Redis(ServerFeature):
     """Serves Redis clients. A node without a Redis port still runs its peers' scripts and pops."""
 
     def __init__(self, node: Node) -> None:
@@ -25,8 +26,7 @@ class Redis(Feature):
         self._has_port = bool(node.config.redis_port)
         self._broker = node.installed.add(Broker(view, send, start, node.links.instances.nodes))
         scripts = node.installed.add(ScriptRunner(self._broker.cluster_subscriptions))
-        node.scripts.run = scripts.run
-        node.scripts.run_in_group = scripts.run_in_group
+        self.hooks = FeatureHooks(run_script=scripts.run, run_script_in_group=scripts.run_in_group)
         self.parts = [
             node.installed.add(BlockedPopRegistry(view, node.time, send)),
             WaitQueues(node.ctx, node.time, node.stores.objects, send),

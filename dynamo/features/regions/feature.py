@@ -9,11 +9,12 @@ from dynamo.features.regions.node.link import RegionLink
 from dynamo.features.regions.node.local_region import LocalRegion
 from dynamo.features.regions.node.regions import RegionReplication
 from dynamo.features.regions.node.services import RegionServices
-from dynamo.node.feature import Feature
+from dynamo.http.routes.table import HttpFeature
+from dynamo.node.feature import FeatureHooks
 from dynamo.node.node import Node
 
 
-class Regions(Feature):
+class Regions(HttpFeature):
     """Links this node's cluster with other regions."""
 
     routes = tuple(routes.routes())
@@ -38,11 +39,12 @@ class Regions(Feature):
         )
         node.installed.add(replication)
         node.installed.add(replication.commands)
-        node.flusher.ask_region = link.call
-        node.report_regions = replication.report
+        compare = replication.channels.request_comparison_for_key
+        node.versions.on_detached.append(compare)
         node.upgrade.on_prepared.append(link.reconnect)
-        node.compare_with_regions = replication.channels.request_comparison_for_key
-        node.versions.on_detached.append(node.compare_with_regions)
+        self.hooks = FeatureHooks(
+            ask_region=link.call, report_regions=replication.report, compare_with_regions=compare
+        )
         self.parts = replication.parts
 
     async def start(self) -> None:

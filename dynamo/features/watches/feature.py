@@ -6,11 +6,11 @@ from dynamo.features.watches.http import routes, schemas
 from dynamo.features.watches.http.events import JsonEventRenderer
 from dynamo.features.watches.node.reporter import ChangeReporter
 from dynamo.features.watches.node.subscriber import ChangeSubscriber
-from dynamo.node.feature import Feature
+from dynamo.http.routes.table import HttpFeature
 from dynamo.node.node import Node
 
 
-class Watches(Feature):
+class Watches(HttpFeature):
     """Reports this node's changes to its peers, and serves the watches of its own clients."""
 
     routes = tuple(routes.routes())
@@ -29,7 +29,7 @@ class Watches(Feature):
             node, api.objects, api.buckets, api.logins, renderer, api.readiness.is_in_minority
         )
         node.statistics.add(service.metrics())
-        api.streams = api.installed.add(service)
+        self.streams = api.installed.add(service)
 
     async def close(self) -> None:
         self._subscriber.close()

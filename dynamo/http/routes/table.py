@@ -1,9 +1,10 @@
 """The routes of the store itself. Each optional feature adds its own."""
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Mapping, Sequence
+from typing import ClassVar, Final
 
-from dynamo.api.api import Feature
+from dynamo.api.api import ApiFeature
+from dynamo.http.openapi.parts import Json
 from dynamo.http.routes import (
     admin,
     buckets,
@@ -30,6 +31,17 @@ STORE_ROUTES: Final = (
 )
 
 
-def routes_with(features: Iterable[type[Feature]]) -> list[HttpRoute]:
+class HttpFeature(ApiFeature):
+    """A feature with HTTP routes. `schemas` has the JSON Schemas to which they refer, by name."""
+
+    routes: ClassVar[Sequence[HttpRoute]] = ()
+    schemas: ClassVar[Mapping[str, Json]] = {}
+
+
+def routes_with(features: Iterable[type[ApiFeature]]) -> list[HttpRoute]:
     """All routes of a node that has these features."""
-    return [*STORE_ROUTES, *(route for feature in features for route in feature.routes)]
+    routes = list(STORE_ROUTES)
+    for feature in features:
+        if issubclass(feature, HttpFeature):
+            routes += feature.routes
+    return routes

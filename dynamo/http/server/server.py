@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from dynamo.api.api import Api
+from dynamo.api.api import Api, ApiFeature, ClientServer
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import ClientConnections
@@ -11,6 +11,27 @@ from dynamo.http.server.shedding import OverloadReplies
 from dynamo.net.listener import Listener, MakeListener
 from dynamo.net.open_files import CLIENTS_MOST, ClientFileBudget
 from dynamo.net.ports import http_port
+
+
+class ServerFeature(ApiFeature):
+    """A feature with its own client protocol, which shares the connection limit with HTTP."""
+
+    def client_servers(
+        self, api: Api, clients: ClientConnections, backlog: int, listener: MakeListener
+    ) -> Sequence[ClientServer]:
+        """Build the servers for that protocol."""
+        return ()
+
+
+def build_feature_servers(
+    api: Api, clients: ClientConnections, backlog: int, listener: MakeListener
+) -> list[ClientServer]:
+    """Build the servers of all features that have their own client protocol."""
+    servers: list[ClientServer] = []
+    for feature in api.features:
+        if isinstance(feature, ServerFeature):
+            servers += feature.client_servers(api, clients, backlog, listener)
+    return servers
 
 
 class HttpServer:

@@ -119,7 +119,7 @@ class HintStore(HintReader):
     """The hints of one node. Keys and states are encoded.
 
     Attributes:
-        on_stored: called with the encoded key and state of each hinted write, once it is durable.
+        on_stored: each is called with the encoded key and state of each durable hinted write.
         held_keys: a summary of the hints' keys, by target.
         quota: how much may be held.
         counts: how many hints were ever stored, delivered, superseded and expired; durable.
@@ -154,7 +154,7 @@ class HintStore(HintReader):
         Raises:
             StorageError: the disk cannot be read.
         """
-        self.on_stored: Callable[[bytes, bytes], None] | None = None
+        self.on_stored: list[Callable[[bytes, bytes], None]] = []
         self.check_write: Callable[[bytes, bytes], None] | None = None  # may refuse a key and state
         self.held_keys = HeldKeys(partition_of)
         totals = HintTotals(on_change, self.held_keys)
@@ -495,9 +495,9 @@ class HintStore(HintReader):
             # The repair failed. Fail the target's queued changes too, or each would retry it.
             self._take_waiting(batch)
         for (target, key), incoming, _, reserved_bytes, _, _ in batch.merges:
-            if self.on_stored is not None and error is None:
+            for listener in self.on_stored if error is None else ():
                 try:
-                    self.on_stored(key, incoming)
+                    listener(key, incoming)
                 except Exception as failure:
                     report_callback_failure(failure)
             self.quota.release(target, key, reserved_bytes)

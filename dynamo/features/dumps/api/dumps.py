@@ -334,7 +334,7 @@ class DumpService:
         generations = self._view.generations
         if self._view.regions.region_config.prefixes:
             for key in states:
-                self._node.compare_with_regions(key)
+                self._node.hooks.compare_with_regions(key)
         if request.pieces:
             await self._reader.chunks.restore_chunks(
                 [replace(piece, key=generations.add_tag(piece.key)) for piece in request.pieces]

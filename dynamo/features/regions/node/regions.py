@@ -175,7 +175,11 @@ class RegionReplication:
         if LEVEL_14_SLOTS_PREFIX.startswith(prefixes):  # keeps them out of their type's tree
             prefixes = (LEVEL_14_SLOTS_PREFIX, *prefixes)
         self._stores.trees.track_shared_prefixes(prefixes)
-        self._stores.objects.on_written = self.channels.enqueue if region_config.shares else None
+        listeners = self._stores.objects.on_written
+        if self.channels.enqueue in listeners:
+            listeners.remove(self.channels.enqueue)
+        if region_config.shares:  # otherwise writes need not pay for the call
+            listeners.append(self.channels.enqueue)
         for tasks in self.channels.match_streams_to_config():
             self._tasks.spawn(tasks.close(), "closing a channel")
         self._rounds = {

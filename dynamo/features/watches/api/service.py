@@ -84,7 +84,6 @@ class WatchService(OpenStreams):
         self._subscriber.on_change.append(self._topics.on_change)
         self._subscriber.on_gap.append(self._topics.check_interests)
         self._subscriber.on_confirmed.append(self._on_confirmed)
-        node.traffic.read_watch_count = lambda: self.stream_count
         node.view.on_change.append(self._on_fact)
         node.view.on_return.append(self._topics.check_unsettled)
         node.view.on_placement.append(self._topics.check_unsettled)

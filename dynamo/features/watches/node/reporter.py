@@ -137,7 +137,7 @@ class ChangeReporter(Part):
             self._watchers.by_interest[interest][session] = None
             if self._on_stored not in self._objects.on_stored:
                 self._objects.on_stored.append(self._on_stored)
-                self._hints.on_stored = self._on_hint_stored
+                self._hints.on_stored.append(self._on_hint_stored)
             if interest.is_range and not self._hints.is_empty:
                 self._hint_search.request(interest)
 
@@ -152,7 +152,7 @@ class ChangeReporter(Part):
                 self._hint_search.discard(interest)
         if not self._watchers.by_interest and self._on_stored in self._objects.on_stored:
             self._objects.on_stored.remove(self._on_stored)
-            self._hints.on_stored = None
+            self._hints.on_stored.remove(self._on_hint_stored)
 
     def _expire_later(self, session: _Session) -> None:
         session.set_timer(self._loop.call_later(SESSION_S, self._end, session))

@@ -6,8 +6,8 @@ of keys.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NoReturn
+from collections.abc import Awaitable, Sequence
+from typing import Final
 
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.ids import GENERATION_MAX, Bucket, encode_bucket
@@ -19,6 +19,7 @@ from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.extensions.flush.quorum import ROUND_S_MAX, FlushQuorum
+from dynamo.node.feature import FeatureHooks
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall, Part
 from dynamo.rpc.messages.generations import GenerationReply, RegionGeneration
@@ -27,25 +28,15 @@ log = logging.getLogger(__name__)
 
 GENERATIONS_SENT_AT_ONCE: Final = 64
 
-AskRegion = Callable[[RegionId, RegionGeneration, float], Awaitable[GenerationReply]]
-
-
-def _no_link(_region: RegionId, _request: RegionGeneration, _timeout_s: float) -> NoReturn:
-    raise NotReady("this node was built without the regions feature")
-
 
 class Flusher(Part):
-    """Flushes buckets: removes all their keys by starting a new generation of each.
+    """Flushes buckets: removes all their keys by starting a new generation of each."""
 
-    Attributes:
-        ask_region: sends a request to another region. The regions feature sets it.
-    """
-
-    def __init__(self, view: ClusterView, quorum: FlushQuorum) -> None:
+    def __init__(self, view: ClusterView, quorum: FlushQuorum, hooks: FeatureHooks) -> None:
         self._view = view
         self._generations = view.generations
         self._quorum = quorum
-        self.ask_region: AskRegion = _no_link
+        self._hooks = hooks
         self._confirmed_numbers: dict[tuple[bytes, RegionId, bytes], int] = {}
         self._flushed_count = 0
 
@@ -125,7 +116,7 @@ class Flusher(Part):
             if not region_config.may_replicate_keys(shared.origin, region, [bucket]):
                 raise NotReady("the region link is paused")
             request = RegionGeneration(shared.origin, bucket, number, list(among))
-            held = await self.ask_region(region, request, ROUND_S_MAX + 1)
+            held = await self._hooks.ask_region(region, request, ROUND_S_MAX + 1)
             if held.number > number:
                 self._view.merge_fact(_numbered(generation, held.number).to_fact())
         except DynamoError as error:

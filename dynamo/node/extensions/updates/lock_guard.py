@@ -20,7 +20,7 @@ from dynamo.errors import BallotTooLow
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.modes import UpdateMode
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
-from dynamo.node.extensions.updates.script_hooks import ScriptHooks
+from dynamo.node.feature import FeatureHooks
 
 RETRY_S: Final = 0.1
 """A waiting update looks again after this time, in case another node has removed the lock."""
@@ -49,10 +49,10 @@ class LockGuard:
         on_blocked: called each time that a lock holds up an update.
     """
 
-    def __init__(self, ctx: NodeContext, scripts: ScriptHooks) -> None:
+    def __init__(self, ctx: NodeContext, hooks: FeatureHooks) -> None:
         self.on_blocked: Callable[[Key, Lock], None] = lambda _key, _lock: None
         self._loop = ctx.loop
-        self._scripts = scripts
+        self._hooks = hooks
         self._released: dict[tuple[bytes, float], asyncio.Event] = {}  # by key and delay
         self._waiter_counts = Counter[bytes]()
 
@@ -86,7 +86,7 @@ class LockGuard:
             return locks.refuse(state, update, Refusal.LOCKED)
         if request.key.bucket_type == REDIS_TYPE and locks.holds_plain_object(state):
             return locks.refuse(state, update, Refusal.WRONG_KIND)
-        return locks.take_lock(state, update, context, apply, self._scripts.run)
+        return locks.take_lock(state, update, context, apply, self._hooks.run_script)
 
     def require_unlocked(self, request: AnyUpdateRequest, state: Siblings) -> None:
         """Rule 7: raise `KeyLocked` if an update must wait. Call it if any sibling has a lock."""

@@ -796,7 +796,7 @@ async def test_failing_observer_does_not_block_later_hints():
         raise ValueError
 
     opened = Opened()
-    opened.store.on_stored = fail
+    opened.store.on_stored.append(fail)
     async with asyncio.timeout(1):
         for target in (N1, N2):
             await opened.merge(target, K, state(A, b"1"))
