@@ -23,7 +23,7 @@
         |   |-- NotPresent       a member or field to remove is missing
         |   |-- NotAtomic        the keys cannot be part of one transaction
         |   |-- AttemptRejected, IdempotencyKeyReused
-        |   `-- ObjectTooLarge
+        |   `-- ObjectTooLarge, TooManySiblings
         |-- AccessRefused        the caller may not ask this, or not now (definite)
         |   |-- InsecureConnection, NotLoggedIn, PermissionDenied
         |   `-- TooManyRequests  `retry_after_s`
@@ -37,17 +37,21 @@
         |-- QuorumError          too few replicas answered: `needed`, `got`
         |   `-- OutOfSpace       too few had free space; to repeat the write does not help
         |-- DeadlineExceeded     the time ran out
+        |   `-- TimeoutWithCause the message says what the request was waiting for
         `-- OutcomeUnknown       the coordinator was lost, or could not finish the write
 
 A failed write is *definite* only if no replica can have stored it. When in doubt it is not, which
 is always safe (Maelstrom has the same rule).
 """
 
+# Three errors share their code on the wire with a more general one, so the receiver recognizes them
+# by these texts. They must not change, since other releases rely on them.
 FREEZE_MARKER = "was frozen"
-"""Part of the `NotReady` message for a write that is rejected after a freeze.
-
-It must not change: the Python client retries such a write only if the message contains this text.
-"""
+"""Part of the `NotReady` message for a write that is rejected after a freeze."""
+MERGE_REMEDY = "read the key and write it back with its context"
+"""The end of the message of `TooManySiblings`."""
+TIMED_OUT = "request timed out"
+"""The message of a node's `DeadlineExceeded`, unless it is a `TimeoutWithCause`."""
 
 
 class DynamoError(Exception):
@@ -290,6 +294,10 @@ class ObjectTooLarge(BadRequest):
     """The object is larger than the `object_bytes_max` setting allows."""
 
 
+class TooManySiblings(BadRequest):
+    """A key or a hint would exceed `siblings_max` or `siblings_bytes_max`."""
+
+
 class AccessRefused(RequestError):
     """The caller is not permitted to make this request."""
 
@@ -456,12 +464,14 @@ class DeadlineExceeded(RequestError):
     The error is `definite` for a read, and for a write that was not sent to any replica.
     """
 
-    def __init__(
-        self, text: str = "request timed out", *, acks: int = 0, definite: bool = False
-    ) -> None:
+    def __init__(self, text: str = TIMED_OUT, *, acks: int = 0, definite: bool = False) -> None:
         super().__init__(text)
         self.acks = acks
         self.definite = definite
+
+
+class TimeoutWithCause(DeadlineExceeded):
+    """A timeout whose message gives a specific cause, which clients should show."""
 
 
 class OutcomeUnknown(RequestError):

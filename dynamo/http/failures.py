@@ -33,7 +33,9 @@ from dynamo.errors import (
     QuorumError,
     QuorumTooLarge,
     RequestError,
+    TimeoutWithCause,
     TooManyRequests,
+    TooManySiblings,
     UnknownBucketType,
     UnknownUser,
 )
@@ -79,18 +81,17 @@ _CODES: Final[Mapping[type, ErrorCode]] = {
     NotPresent: ErrorCode.NOT_PRESENT,
     IdempotencyKeyReused: ErrorCode.IDEMPOTENCY_KEY_REUSED,
     ObjectTooLarge: ErrorCode.TOO_LARGE,
+    TooManySiblings: ErrorCode.TOO_MANY_SIBLINGS,
     LevelTooLow: ErrorCode.LEVEL_TOO_LOW,
     NotReady: ErrorCode.NOT_READY,
     Overloaded: ErrorCode.OVERLOADED,
     QuorumError: ErrorCode.QUORUM_NOT_MET,
     OutOfSpace: ErrorCode.OUT_OF_SPACE,
     DeadlineExceeded: ErrorCode.TIMEOUT,
+    TimeoutWithCause: ErrorCode.UNAVAILABLE,  # clients show no message for `TIMEOUT`
     DeadlinePassed: ErrorCode.DEADLINE_PASSED,
 }
 """An error has the code, and therefore the status, of its nearest base class in this table."""
-
-_MERGE_REMEDY: Final = "read the key and write it back with its context"
-"""Ends the refusals of `VersionGenerator`, which a coordinator passes on only as text."""
 
 _NEEDS_TLS: Final = (
     "Security is enabled and Riak does not accept credentials over HTTP. Try HTTPS instead."
@@ -107,14 +108,9 @@ def reply_for_error(error: DynamoError, method: str) -> HttpReply:
 
 def _code_of(error: DynamoError) -> ErrorCode:
     code = next(_CODES[kind] for kind in type(error).__mro__ if kind in _CODES)
-    # Clients raise `Unavailable` for a timeout with a specific cause, and show that cause.
-    if code is ErrorCode.TIMEOUT and error.args != DeadlineExceeded().args:
-        return ErrorCode.UNAVAILABLE
-    if code is not ErrorCode.BAD_REQUEST:
-        return code
-    if not error.definite:  # a 400 would tell the client that the request had no effect
-        return ErrorCode.UNAVAILABLE
-    return ErrorCode.TOO_MANY_SIBLINGS if str(error).endswith(_MERGE_REMEDY) else code
+    if code in (ErrorCode.BAD_REQUEST, ErrorCode.TOO_MANY_SIBLINGS) and not error.definite:
+        return ErrorCode.UNAVAILABLE  # a 400 would tell the client that the request had no effect
+    return code
 
 
 def _message_of(error: DynamoError) -> str:

@@ -8,6 +8,8 @@ import enum
 
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import (
+    MERGE_REMEDY,
+    TIMED_OUT,
     AttemptRejected,
     BadRequest,
     BallotTooLow,
@@ -29,6 +31,8 @@ from dynamo.errors import (
     ScriptNeedsKeys,
     StaleEpoch,
     StorageError,
+    TimeoutWithCause,
+    TooManySiblings,
     UnknownEpoch,
     out_of_space,
 )
@@ -147,12 +151,21 @@ def to_error(failed: Failed) -> DynamoError:
         elif text != str(error):
             error.reason = text
     else:
-        error = _CLASSES.get(failed.code, RequestError)(text)
+        error = _class_of(failed.code, text)(text)
         error.definite = failed.definite
     if isinstance(error, RequestError):
         error.acks = min(max(failed.acks, 0), N_MAX)
     error.receipt = failed.receipt
     return error
+
+
+def _class_of(code: int, text: str) -> type[DynamoError]:
+    # These two have no code of their own: release 0.15.0 would turn it into a plain `RequestError`.
+    if code == FailureCode.BAD_REQUEST and text.endswith(MERGE_REMEDY):
+        return TooManySiblings
+    if code == FailureCode.DEADLINE and text != TIMED_OUT:
+        return TimeoutWithCause
+    return _CLASSES.get(code, RequestError)
 
 
 def _code_of(error: DynamoError) -> int:

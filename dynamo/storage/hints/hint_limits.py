@@ -10,7 +10,7 @@ from dynamo.core.encoding.codec import (
     supersedes,
 )
 from dynamo.core.versioning.siblings import Siblings
-from dynamo.errors import BadRequest
+from dynamo.errors import MERGE_REMEDY, TooManySiblings
 
 
 class HintLimits(NamedTuple):
@@ -28,7 +28,7 @@ class HintLimits(NamedTuple):
         """Merge two encoded states; None if `incoming` adds nothing to `held`.
 
         Raises:
-            BadRequest: the hint would grow past a limit.
+            TooManySiblings: the hint would grow past a limit.
         """
         if has_one_sibling(incoming) and supersedes(incoming, held):  # the usual overwrite
             return incoming
@@ -46,20 +46,20 @@ class HintLimits(NamedTuple):
         return encode_siblings(merged)
 
     def _check(self, held: Siblings, merged: Siblings) -> None:
-        """Raise `BadRequest` if a merge exceeds a limit, unless the hint was already as large."""
+        """Reject a merge that exceeds a limit, unless the hint was already as large."""
         siblings = len(merged)
         if siblings < 2:
             return
         if siblings > max(self.siblings_max, len(held)):
-            raise BadRequest(
+            raise TooManySiblings(
                 f"too many siblings: the hint would have {siblings}, the limit is"
-                f" {self.siblings_max}; read the key and write it back with its context"
+                f" {self.siblings_max}; {MERGE_REMEDY}"
             )
         size_bytes = _bytes_of(merged)
         if size_bytes > max(self.siblings_bytes_max, _bytes_of(held)):
-            raise BadRequest(
+            raise TooManySiblings(
                 f"the hint's siblings would total {size_bytes} bytes, the limit is"
-                f" {self.siblings_bytes_max}; read the key and write it back with its context"
+                f" {self.siblings_bytes_max}; {MERGE_REMEDY}"
             )
 
 

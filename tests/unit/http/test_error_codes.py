@@ -73,8 +73,17 @@ def test_error_subclass_inherits_code():
 
 
 def test_timeout_with_specific_cause_is_unavailable():
-    error = errors.DeadlineExceeded("no replica has the session's data")
+    error = errors.TimeoutWithCause("no replica has the session's data")
     assert reply_for_error(error, "GET").error_code == "unavailable"
+
+
+@pytest.mark.parametrize(
+    ("definite", "code"), [(True, "too-many-siblings"), (False, "unavailable")]
+)
+def test_too_many_siblings_has_its_code_only_if_definite(definite, code):
+    error = errors.TooManySiblings("any text")
+    error.definite = definite
+    assert reply_for_error(error, "PUT").error_code == code
 
 
 def test_client_takes_the_code_only_from_the_header():

@@ -16,6 +16,8 @@ from dynamo.errors import (
     QuorumError,
     RequestError,
     StorageError,
+    TimeoutWithCause,
+    TooManySiblings,
 )
 from dynamo.rpc.failures import TEXT_CHARS_MAX, FailureCode, to_error, to_failed
 from dynamo.rpc.frames import FrameEncoder, parse_reply
@@ -73,6 +75,22 @@ def test_deadline_error_keeps_acks(definite: bool) -> None:
     arrived = across(DeadlineExceeded("too slow", acks=2, definite=definite))
     assert isinstance(arrived, DeadlineExceeded)
     assert (str(arrived), arrived.acks, arrived.definite) == ("too slow", 2, definite)
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [
+        (
+            TooManySiblings("too many; read the key and write it back with its context"),
+            FailureCode.BAD_REQUEST,
+        ),
+        (TimeoutWithCause("request timed out: the key is locked"), FailureCode.DEADLINE),
+        (DeadlineExceeded("request timed out"), FailureCode.DEADLINE),
+    ],
+)
+def test_error_with_shared_code_keeps_its_class(error: DynamoError, code: FailureCode) -> None:
+    assert to_failed(error).code == code
+    assert type(across(error)) is type(error)
 
 
 def test_error_keeps_receipt() -> None:

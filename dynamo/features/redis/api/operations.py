@@ -50,6 +50,7 @@ from dynamo.errors import (
     OutcomeUnknown,
     RequestError,
     ScriptNeedsKeys,
+    TimeoutWithCause,
 )
 from dynamo.features.redis.api.patience import OVERTIME_S_MAX, ClientPatience
 from dynamo.features.redis.api.read_order import ReadRounds
@@ -377,8 +378,8 @@ class OperationRunner:
                 done[at] = result
                 if isinstance(result, DynamoError):
                     rounds.record_failure(at)
-                if repeats_until_s is not None and type(result) is DeadlineExceeded:
-                    done[at] = DeadlineExceeded(_REPEATS_TIMED_OUT, definite=True)
+                if repeats_until_s is not None and isinstance(result, DeadlineExceeded):
+                    done[at] = TimeoutWithCause(_REPEATS_TIMED_OUT, definite=True)
             results.clear()
             if repeats_until_s is None:
                 repeats_until_s = clock_s() + timeout_s

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from dynamo.core.datatypes.operations import READ_KEY
 from dynamo.core.ids import Key
-from dynamo.errors import DeadlineExceeded, DynamoError
+from dynamo.errors import DynamoError, TimeoutWithCause
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.transactions.attempt import (
     AttemptServices,
@@ -84,7 +84,7 @@ class TransactionDriver:
                 if not _is_cancelled():
                     with self._services.liveness.answering(attempt.id, attempt.is_progressing):
                         await attempt.release()
-        timed_out = DeadlineExceeded(f"the transaction timed out: {reason}", definite=True)
+        timed_out = TimeoutWithCause(f"the transaction timed out: {reason}", definite=True)
         batch.fail_unless_separable(timed_out)
         return False
 

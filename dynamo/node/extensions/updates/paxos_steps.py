@@ -20,7 +20,7 @@ from dynamo.core.versioning.stamps import (
     stamp_after,
     term_of,
 )
-from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError
+from dynamo.errors import BallotTooLow, DynamoError, TimeoutWithCause
 from dynamo.node.extensions.paxos.modes import UpdateMode
 from dynamo.node.extensions.paxos.terms import Term, TermRegistry
 from dynamo.node.extensions.updates.lock_guard import KeyLocked
@@ -214,7 +214,7 @@ async def reset_for_retry(
                     await terms.acceptor.fetch_promises(NodeId(error.node), [partition])
             await (error.released.wait() if type(error) is KeyLocked else asyncio.sleep(pause_s))
     except TimeoutError:
-        raise DeadlineExceeded(f"request timed out: {error}", definite=True) from None
+        raise TimeoutWithCause(f"request timed out: {error}", definite=True) from None
 
 
 def _ignore(_error: object) -> None:

@@ -25,7 +25,13 @@ from dynamo.core.cluster.failure_detector import PeerStatus
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.stragglers import USUAL_ROUND_TRIPS
 from dynamo.core.quorums.timing import HEAD_START
-from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError, Overloaded, PeerError
+from dynamo.errors import (
+    BallotTooLow,
+    DynamoError,
+    Overloaded,
+    PeerError,
+    TimeoutWithCause,
+)
 from dynamo.node.calls import fan_out
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -96,7 +102,7 @@ class TakeoverGuard:
                 # On a very slow link every ping times out, so any sufficiently late reply counts.
                 while not (answers[node].done() or self._has_replied(node, asked_s + patience_s)):
                     if (left_s := deadline_s - ctx.clock_s()) <= 0:
-                        raise DeadlineExceeded(
+                        raise TimeoutWithCause(
                             f"timed out waiting for {node}, which coordinates the key's"
                             " conditional writes; retry with a longer timeout",
                             definite=True,

@@ -22,7 +22,7 @@ from dynamo.core.encoding.session_tokens import HOME_BYTES, SessionEntry, Sessio
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.versioning.siblings import EMPTY, Siblings
-from dynamo.errors import DeadlineExceeded, DynamoError
+from dynamo.errors import DynamoError, TimeoutWithCause
 from dynamo.node.calls import call, decode_clock_reply
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -176,7 +176,7 @@ class SessionSearch(Part):
         except TimeoutError:
             self._failed_count += 1
             silent = ", ".join(sorted({*search.silent, *search.regions})) or "some"
-            raise DeadlineExceeded(
+            raise TimeoutWithCause(
                 "the nodes that responded do not have the data that this session has read or"
                 f" written (no response from {silent}); try again, or read without the token to"
                 " accept an older value",

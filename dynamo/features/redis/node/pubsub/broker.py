@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
-from dynamo.errors import DeadlineExceeded, Overloaded
+from dynamo.errors import Overloaded, TimeoutWithCause
 from dynamo.features.redis.messages.pubsub import DeliverMessages
 from dynamo.features.redis.node.pubsub.batches import BatchSender, MessageBatch
 from dynamo.features.redis.node.pubsub.feed import SubscriptionFeed
@@ -233,7 +233,7 @@ class Broker(Part):
         if len(sequences) > _SOURCES_MAX:
             del sequences[next(iter(sequences))]
         if request.sequence <= last:
-            raise DeadlineExceeded(
+            raise TimeoutWithCause(
                 "messages arrived out of order, after newer messages were delivered", definite=True
             )
 

@@ -19,7 +19,7 @@ from dynamo.core.regions.region_config import (
     decode_region_record,
 )
 from dynamo.core.reports.regions import Regions, combine_region_reports
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
+from dynamo.errors import BadRequest, DynamoError, NotReady, TimeoutWithCause
 from dynamo.features.regions.messages.requests import (
     ReadChangeReadiness,
     RegionChangeReadiness,
@@ -169,7 +169,7 @@ class RegionCommands(Part):
         while obstacle := await self._why_not_delivered(region, request.region, since_s):
             if self._ctx.clock_s() > since_s + request.timeout_s:
                 why = f"{request.region} may still be missing writes: {obstacle}"
-                raise DeadlineExceeded(why, definite=True)
+                raise TimeoutWithCause(why, definite=True)
             await asyncio.sleep(POLL_S)
         return await self.status()
 
