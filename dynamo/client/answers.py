@@ -19,6 +19,7 @@ from dynamo.client.errors import (
     Denied,
     RateLimited,
     Refused,
+    RejectedAfterFreeze,
     Unavailable,
     unconfirmed_absence,
 )
@@ -35,6 +36,7 @@ from dynamo.client.values import Found, Resolver
 from dynamo.core.support.error_codes import ERROR_HEADER, EXPLANATION_HEADER, ErrorCode
 from dynamo.core.support.warning_codes import WarningCode, parse_warning_codes
 from dynamo.errors import (
+    FREEZE_MARKER,
     DeadlineExceeded,
     QuorumError,
     RequestError,
@@ -140,7 +142,9 @@ def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | Requ
         return in_plain_words(error, error.explanation or _TOO_FEW_REPLICAS)
     if code == ErrorCode.TIMEOUT:
         return with_explanation(DeadlineExceeded(acks=acks or 0, definite=definite), answer)
-    return Unavailable(answer.status, text, acks=acks, definite=definite)
+    # Only the text tells a freeze from the other causes of `not-ready`, such as joining.
+    kind = RejectedAfterFreeze if FREEZE_MARKER in text else Unavailable
+    return kind(answer.status, text, acks=acks, definite=definite)
 
 
 def parse_get_result(

@@ -10,6 +10,7 @@
     |   |-- Unreachable       no connection, so nothing was sent (definite)
     |   |-- Lost              the connection ended before the answer came
     |   |-- Unavailable       the server could not do it: `status`, `acks`
+    |   |   `-- RejectedAfterFreeze  the same node can accept the write if it is sent again
     |   `-- BadAnswer         the answer is malformed
     `-- RequestError          (dynamo/errors.py)
         |-- BadRequest
@@ -187,6 +188,10 @@ class Unavailable(ClientError):
         self.status = status
         self.acks = acks
         self.definite = definite
+
+
+class RejectedAfterFreeze(Unavailable):
+    """A node rejected a write that had been waiting while the node was frozen."""
 
 
 class BadAnswer(ClientError):

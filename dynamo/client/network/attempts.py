@@ -8,21 +8,14 @@ from dataclasses import dataclass, field, replace
 from typing import Generic, TypeVar, cast
 
 from dynamo.client.answers import GATEWAY_STATUSES, HttpAnswer, has_reached_primary, was_carried_out
-from dynamo.client.errors import Lost, NoAnswer, Unavailable, Unreachable
+from dynamo.client.errors import Lost, NoAnswer, RejectedAfterFreeze, Unavailable, Unreachable
 from dynamo.client.network.endpoint_log import describe_failure
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.health import EndpointHealth
 from dynamo.client.network.latencies import PARTITION_LATE_S_MIN, Flight
 from dynamo.client.network.pings import Pinger, patience_within
 from dynamo.client.requests import SMALL_BYTES_MAX, ClientRequest, EndpointAttempt
-from dynamo.errors import (
-    FREEZE_MARKER,
-    BadRequest,
-    DeadlineExceeded,
-    DynamoError,
-    OutOfSpace,
-    QuorumError,
-)
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
 
 _FREEZE_PAUSE_S = 0.05
 """How much longer a write pauses each time that the same endpoint rejects it after a freeze."""
@@ -116,7 +109,8 @@ class RequestAttempts(Generic[_T]):
                 if self.request.retry is not None:
                     self.request.retry.record_unknown_outcome(error)
             self._plan_redial()
-            if not self.request.is_read and _is_rejected_after_freeze(error):
+            is_rejected_write = error.definite and not self.request.is_read
+            if is_rejected_write and isinstance(error, RejectedAfterFreeze):
                 await self._plan_repeat(url)
             return error
         self.endpoints.record_outcome(url, _now_s(), answered=True)
@@ -266,11 +260,6 @@ def _now_s() -> float:
 def _is_from_node(error: DynamoError) -> bool:
     """Whether a node sent this error, as opposed to a proxy, a network failure or a timeout."""
     return not isinstance(error, Unreachable | Lost | NoAnswer) and not _is_gateway_error(error)
-
-
-def _is_rejected_after_freeze(error: DynamoError) -> bool:
-    # The error code is `not-ready`, as for a node that is joining or stopping.
-    return isinstance(error, Unavailable) and error.definite and FREEZE_MARKER in str(error)
 
 
 def _is_gateway_error(error: DynamoError) -> bool:

@@ -12,7 +12,13 @@ from dynamo.client.answers import (
     parse_get_result,
     parse_json_object,
 )
-from dynamo.client.errors import BadAnswer, Refused, Unavailable, unconfirmed_absence
+from dynamo.client.errors import (
+    BadAnswer,
+    Refused,
+    RejectedAfterFreeze,
+    Unavailable,
+    unconfirmed_absence,
+)
 from dynamo.client.values import Context
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, QuorumError
@@ -219,3 +225,12 @@ def test_quorum_error_begins_with_the_plain_explanation(code, reason, explanatio
 
 def test_unconfirmed_absence_begins_with_the_plain_explanation():
     assert str(unconfirmed_absence()).startswith("only stand-ins responded")
+
+
+@pytest.mark.parametrize(
+    ("body", "kind"),
+    [(b"this node was frozen for 3 s\n", RejectedAfterFreeze), (b"joining\n", Unavailable)],
+)
+def test_freeze_is_distinguished_from_other_causes_of_not_ready(body: bytes, kind: type) -> None:
+    response = HttpAnswer(status=503, headers={"x-dynamo-error": "not-ready"}, body=body)
+    assert type(error_of_5xx_answer(response, read=False)) is kind
