@@ -22,6 +22,7 @@ from typing import Final, NamedTuple, cast
 
 from dynamo.core.support.typos import suggested_name
 from dynamo.core.support.warning_codes import WarningCode
+from dynamo.errors import AttemptRejected, BadRequest
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.header_cache import CHECKED_PREFIXES, VARYING
 from dynamo.http.misspelled_headers import (
@@ -48,7 +49,7 @@ from dynamo.http.warning_texts import (
     printable_name,
 )
 
-UNSUPPORTED_RETRY: Final = "only transactions and single writes under /keys/ can be retried"
+_UNSUPPORTED_RETRY: Final = "only transactions and single writes under /keys/ can be retried"
 
 _WARNED_NAMES_MAX: Final = 8
 _UNUSED_NAMES_MAX: Final = 32
@@ -165,7 +166,7 @@ _HEADER_ADVICE: Final = {
     VCLOCK.lower(): "a context applies only to a write or delete of a key, so omit it",
     "if-modified-since": "to make a write conditional, use If-Match or If-Unmodified-Since",
     SESSION.lower(): "sessions apply only to requests for a single key",
-    IDEMPOTENCY_KEY.lower(): UNSUPPORTED_RETRY,
+    IDEMPOTENCY_KEY.lower(): _UNSUPPORTED_RETRY,
     **dict.fromkeys(METHOD_OVERRIDES, "remove it, and send the request with the intended method"),
     **dict.fromkeys(_DESCRIBING, "only a PUT or POST of a plain value stores such headers"),
     **dict.fromkeys(
@@ -179,11 +180,15 @@ class Findings(NamedTuple):
     """The result of checking a request's query or headers.
 
     Attributes:
-        rejection: why the request must not be carried out; empty if it may be.
+        rejection: the error if the request must not be carried out. It is cached, so raise a copy.
     """
 
     warnings: tuple[str, ...]
-    rejection: str
+    rejection: BadRequest | None = None
+
+
+def _rejected(reason: str) -> Findings:
+    return Findings((), BadRequest(reason))
 
 
 class InputChecker:
@@ -222,12 +227,12 @@ class InputChecker:
         self._header_cache_key = self._check_headers  # binds the method only once
         self._query_cache_key = self._check_query
 
-    def check(self, request: HttpRequest, query: str) -> str:
-        """Set `request.warnings`. Returns the reason to reject the request, or an empty string."""
+    def check(self, request: HttpRequest, query: str) -> BadRequest | None:
+        """Set `request.warnings`. Returns the error with which to reject the request, if any."""
         warnings, rejection = request.derived[self._header_cache_key]
         for name in self._unused_varying:  # the header cache does not see these
             if name in request.headers:
-                rejection = rejection or self._why_unsupported(name, request.headers)
+                rejection = rejection or self._unsupported_header_error(name, request.headers)
                 warnings += (_ignored_header(name),)
         if query:
             if len(query) > _CACHED_CHARS_MAX:
@@ -237,7 +242,7 @@ class InputChecker:
             warnings = warnings + found.warnings
             rejection = rejection or found.rejection
         if self._rejects_body and (request.content_length or 0) > _EMPTY_BODY_BYTES:
-            rejection = rejection or UNWANTED_BODY
+            rejection = rejection or BadRequest(UNWANTED_BODY)
         request.warnings = () if rejection else warnings
         return rejection
 
@@ -248,34 +253,35 @@ class InputChecker:
         unused = [name for name in names if _family_of(name) not in self._headers]
         used = {name: headers[name] for name in names if _family_of(name) in self._headers}
         for name in unused:
-            if reason := self._why_unsupported(name, headers):
-                return Findings((), reason)
+            if error := self._unsupported_header_error(name, headers):
+                return Findings((), error)
         if self._parses_body and _COMPRESSION.search(headers.get("Content-Encoding", "")):
-            return Findings((), _COMPRESSED_BODY)
+            return _rejected(_COMPRESSED_BODY)
         if self._writes and (reason := _why_condition_is_unusable(used)):
-            return Findings((), reason)
+            return _rejected(reason)
         ignored = map(_ignored_header, unused[:_WARNED_NAMES_MAX])
-        return Findings((*ignored, *_header_value_warnings(headers, used, self._writes)), "")
+        return Findings((*ignored, *_header_value_warnings(headers, used, self._writes)))
 
-    def _why_unsupported(self, name: str, headers: Headers) -> str:
-        """The reason to reject a header that the route does not use; empty if it is harmless."""
+    def _unsupported_header_error(self, name: str, headers: Headers) -> BadRequest | None:
+        """The error for a header that the route does not use; None if it is harmless."""
         family = _family_of(name)
         if name in _INFORMATIONAL:
-            return ""
+            return None
         if family in _KNOWN_HEADERS:
             if self._is_harmless(family, headers):
-                return ""
+                return None
             if name == ATTEMPT.lower():
-                return UNSUPPORTED_RETRY
+                return AttemptRejected(_UNSUPPORTED_RETRY)
         elif not is_mistaken_header(name.encode("latin-1", "replace")):
             if not (self._is_strict and name.startswith(_OWN_PREFIXES)):
-                return ""
+                return None
         elif name in _HEADER_ADVICE and not self._writes:
-            return ""  # a header of a response, which cannot restrict a read
+            return None  # a header of a response, which cannot restrict a read
         elif self._stands_for_harmless_input(name):
-            return ""
+            return None
         advice = self._header_advice(family)
-        return f"this endpoint does not support the header {printable_name(name).title()}: {advice}"
+        header = printable_name(name).title()
+        return BadRequest(f"this endpoint does not support the header {header}: {advice}")
 
     def _stands_for_harmless_input(self, name: str) -> bool:
         """Whether a read would ignore the header or parameter for which this name stands."""
@@ -318,17 +324,17 @@ class InputChecker:
         used = {name: value for name, value in given.items() if name in self._parameters}
         unused = [name for name in given if name not in used and (name or given[name])]
         if len(unused) > _UNUSED_NAMES_MAX:
-            return Findings((), f"the query has {len(unused)} unknown parameters: remove them")
+            return _rejected(f"the query has {len(unused)} unknown parameters: remove them")
         for name in unused:
             if reason := self._why_not_ignorable(name[:NAME_CHARS_MAX], given):
-                return Findings((), reason)
+                return _rejected(reason)
         for name, value in query_entries(query):
             if used.get(name, value) != value and name not in _REPEATABLE:
-                return Findings((), f"the query has different values for {name}: send only one")
+                return _rejected(f"the query has different values for {name}: send only one")
         if reason := _why_value_is_unusable(used):
-            return Findings((), reason)
+            return _rejected(reason)
         ignored = map(_unused_parameter, unused[:_WARNED_NAMES_MAX])
-        return Findings((*ignored, *_parameter_value_warnings(used)), "")
+        return Findings((*ignored, *_parameter_value_warnings(used)))
 
     def _why_not_ignorable(self, name: str, given: dict[str, str]) -> str:
         """The reason to reject a parameter that the route does not use; empty if it is harmless."""

@@ -1,6 +1,7 @@
 """Finds a request's handler in the route table, after checking origin, readiness and grants."""
 
 from collections.abc import Awaitable, Callable
+from copy import copy
 from functools import partial
 from typing import Final
 
@@ -10,14 +11,14 @@ from dynamo.api.api import Api
 from dynamo.api.fairness.workloads import RequestKind
 from dynamo.api.quorum_advice import Access
 from dynamo.core.users.permissions import ANY
-from dynamo.errors import AttemptRejected, BadRequest, DeadlineExceeded, NotReady, QuorumError
+from dynamo.errors import BadRequest, DeadlineExceeded, NotReady, QuorumError
 from dynamo.http.ambiguous_paths import why_path_is_ambiguous
 from dynamo.http.cors import CorsPolicy
 from dynamo.http.credentials import credentials_in
 from dynamo.http.deadlines import IGNORED_DEADLINE, WriteDeadline
 from dynamo.http.description import openapi_document_bytes
 from dynamo.http.failures import WRITING
-from dynamo.http.ignored_input import UNSUPPORTED_RETRY, InputChecker, checker_for
+from dynamo.http.ignored_input import InputChecker, checker_for
 from dynamo.http.paths import PathNames, PathTable, split_query
 from dynamo.http.refusals import cross_site_reply, method_not_allowed_reply
 from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, as_awaitable
@@ -122,9 +123,9 @@ class Router:
         raw = request.raw_path
         if "+" in raw or "//" in raw or "/?" in raw or "#" in raw or raw[-1] == "/":
             if target.key and self.paths.has_empty_key(split_query(raw)[0]):
-                rejection = _EMPTY_KEY
-            else:
-                rejection = why_path_is_ambiguous(raw, route.path, request.headers) or rejection
+                rejection = BadRequest(_EMPTY_KEY)
+            elif reason := why_path_is_ambiguous(raw, route.path, request.headers):
+                rejection = BadRequest(reason)
         if rejection:
             handler = partial(_reject, rejection)  # after the checks for readiness and grants
         if self._api.why_not_serving() and not route.before_join:
@@ -191,8 +192,10 @@ def input_checker_of(route: HttpRoute) -> InputChecker:
     )
 
 
-async def _reject(reason: str, _request: HttpRequest, _target: PathNames, _query: str) -> HttpReply:
-    raise AttemptRejected(reason) if reason == UNSUPPORTED_RETRY else BadRequest(reason)
+async def _reject(
+    error: BadRequest, _request: HttpRequest, _target: PathNames, _query: str
+) -> HttpReply:
+    raise copy(error)  # requests with the same headers or query share it
 
 
 async def _handle_after_check(

@@ -129,7 +129,7 @@ def findings_for(route, name, value):
     fields = decode_header_fields(lines)
     request = HttpRequest(route.method, route.path, fields.headers, fields.derived, NO_BODY)
     rejection = input_checker_of(route).check(request, "" if lines else f"{name}={value}")
-    return rejection, *request.warnings
+    return str(rejection or ""), *request.warnings
 
 
 class Scenario:
