@@ -82,7 +82,7 @@ def openapi_document(version: str, features: Sequence[type[ApiFeature]]) -> Json
         "security": [{}, {"basic": []}],
         "components": {
             "securitySchemes": {"basic": {"type": "http", "scheme": "basic"}},
-            "schemas": schemas | reports.schemas(),
+            "schemas": {**schemas, **reports.schemas()},
             "parameters": PARAMETERS,
             "headers": HEADERS,
             "responses": RESPONSES,
