@@ -15,7 +15,7 @@ from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge, QuorumError
+from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge, QuorumError, TooManySiblings
 from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.tree_index import state_digest
 from tests.simulation.support.asking import get, key_of, put, seen_in
@@ -182,7 +182,7 @@ def test_rejected_write_does_not_fail_rest_of_batch():
         await world.start_all()
         await put(world, "n1", KEYS[1], "old", W3)
         errors = await put_many(world, [*KEYS[:3], key_of("")], W3)
-        assert [one and type(one) for one in errors] == [None, BadRequest, None, BadRequest]
+        assert [one and type(one) for one in errors] == [None, TooManySiblings, None, BadRequest]
         found = await get_many(world, [*KEYS[:3], key_of("")])
         assert found[:3] == [{"k0"}, {"old"}, {"k2"}]
         assert isinstance(found[3], BadRequest)

@@ -173,3 +173,9 @@ async def test_advice_relies_on_responses_if_failed_nodes_seem_reachable(got, ex
         node.view.reachable.update(("n2", "n3"))
         access = Access.READ | Access.WRITE
         assert weaker_quorums(node.view, error, key, RequestOptions(pw=2), access) == expected
+
+
+async def test_repeated_attempt_on_a_route_without_retries_is_rejected(client):
+    for _ in range(2):  # the second request finds its headers in the cache
+        response = await client.ask("DELETE", "/buckets/b/props", {"X-Dynamo-Attempt": "2"})
+        assert (response.status, response.headers["x-dynamo-error"]) == (409, "attempt-rejected")
