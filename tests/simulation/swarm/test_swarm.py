@@ -38,7 +38,7 @@ SOMETIMES = (
     "writes ok",
     "writes fail",
     "writes info",
-    "refused BadRequest",
+    "refused TooManySiblings",
     "deletes",
     "bulk keys",
     "siblings",
