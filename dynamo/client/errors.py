@@ -6,7 +6,7 @@
     |   |-- BulkError         some of many keys failed: see `.results` and `.errors`
     |   |-- Undecodable       the bucket's codec cannot read a value: see `.value` (definite)
     |   |-- BucketTypeConflict  an existing bucket type has other properties (definite)
-    |   |-- Unsupported       a node lacks a feature, or did not confirm an expiry or a session
+    |   |-- Unsupported       the endpoint did not confirm an expiry or a session
     |   |-- Unreachable       no connection, so nothing was sent (definite)
     |   |-- Lost              the connection ended before the answer came
     |   |-- Unavailable       the server could not do it: `status`, `acks`
@@ -150,14 +150,13 @@ class BucketTypeConflict(ClientError):
 
 
 class Unsupported(ClientError):
-    """The endpoint does not support transactions, or ignored the expiry or the session."""
+    """The endpoint ignored the expiry or the session."""
 
-    def __init__(self, text: str, *, definite: bool = False, remedy: str = "") -> None:
-        remedy = remedy or (
-            "check that the endpoint is a node, or a proxy that forwards all query parameters and"
-            " X-Dynamo headers"
+    def __init__(self, text: str, *, definite: bool = False) -> None:
+        super().__init__(
+            f"{text}; check that the endpoint is a node, or a proxy that forwards all query"
+            " parameters and X-Dynamo headers"
         )
-        super().__init__(f"{text}; {remedy}")
         self.definite = definite
 
 

@@ -143,10 +143,10 @@ async def test_blocking_listing_issues_server_warning_at_caller():
     assert [warning.filename for warning in warned] == [__file__]
 
 
-async def test_transaction_names_the_upgrade_if_no_node_supports_it():
+async def test_unknown_path_fails_a_transaction_definitely():
     unknown_path = says(404, Content_Type="text/html", X_Dynamo_Error="unknown-path")
-    async with node(MISSING, unknown_path) as old, Client([old.url], direct=False) as client:
+    async with node(MISSING, unknown_path) as one, Client([one.url], direct=False) as client:
         bucket = client.bucket("b", bucket_type="consistent")
-        with pytest.raises(Unsupported, match="without transactions; finish the upgrade") as raised:
+        with pytest.raises(Refused, match="does not support this path") as raised:
             await client.update([(bucket, "k")], lambda _value: None)
     assert raised.value.definite

@@ -172,11 +172,6 @@ class RestoreRun:
         self.is_continued = response.is_continued
         if response.before_ms is not None:
             self._announce_start(response, format_time(response.before_ms))
-        elif self.undelete or self.replaces:
-            ProgressLine.print_message(
-                "warning: the node runs an older release, and may restore keys that are deleted"
-                " while this command runs; pass --node with a node that is upgraded"
-            )
         return replace(request, before_ms=response.before_ms, held_since_ms=response.held_since_ms)
 
     def _announce_start(self, response: RestoredKeys, began_at: str) -> None:

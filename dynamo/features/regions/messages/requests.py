@@ -37,7 +37,7 @@ class RegionPingReply(Reply):
         now_ms: the answering region's cluster time, by which its values expire.
         offer: a hash of the `SharedBucketsReply` that the answering node would send.
         received_ms: for each shared bucket, the time before which the writes of all regions have
-            arrived in the answering region. Nodes of 0.14.0 do not send it, and confirm nothing.
+            arrived in the answering region.
         stragglers_ms: `stragglers_s_max` of the answering region.
     """
 

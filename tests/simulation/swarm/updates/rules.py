@@ -17,9 +17,6 @@ lost touch    An acknowledged touch gives way only to a put or touch that may be
 unavailable   A request succeeds if its node reaches most primaries. In a partition, reads, puts and
               merging updates succeed on each side that has two nodes.
 minority      An update without a merge function is not acknowledged without most primaries.
-
-Requests at feature level 13 are exempt from what only level 14 guarantees: they may leave siblings,
-undo a touch, or move the expiry by their own duration.
 """
 
 import json
