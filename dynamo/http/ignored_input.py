@@ -101,9 +101,6 @@ _HARMLESS_ON_KEY_WRITES: Final = _HARMLESS | {"r", "pr"}
 _RIAK_DUPLICATE: Final = ("return_body", "returnbody")
 """Riak's Python client sends both with each update of a data type."""
 
-_OLD_UPDATE: Final = ("sloppy_condition", "with_siblings")
-"""Clients of release 0.14.0 send this with each update. It now means `false`."""
-
 _CACHE_BUSTER: Final = (
     r"_+|_dc|[0-9.]+|_*(?:cb|v|t|ts|time|time_?stamp|nonce|rnd|rand|random|no_?cache)"
     r"|_*(?:cache_?)?bust(?:er)?"
@@ -466,7 +463,7 @@ def _why_value_is_unusable(used: dict[str, str]) -> str:
     """The reason to reject a value that the route's handler would ignore, or an empty string."""
     for name, text in used.items():
         value = text.lower() if name in _CASE_INSENSITIVE else text
-        if value == "default" or name in _CHECKED_BY_HANDLERS or (name, value) == _OLD_UPDATE:
+        if value == "default" or name in _CHECKED_BY_HANDLERS:
             continue
         if name in _CHOICES and value not in (*_CHOICES[name], "false"):
             expected = " or ".join(choice for choice in _CHOICES[name] if choice != "default")

@@ -91,7 +91,8 @@ async def test_header_shows_an_empty_term_among_others(client):
     assert (await client.get(KEY)).headers["x-riak-index-t_bin"] == ", a"
 
 
-async def test_update_of_a_client_of_the_previous_release_is_accepted(client):
+async def test_put_with_an_unknown_sloppy_condition_is_rejected(client):
     headers = PLAIN | {"If-None-Match": "*"}
     response = await client.ask("PUT", f"{KEY}?sloppy_condition=with_siblings", headers, b"new")
-    assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
+    assert response.status == 400
+    assert (await client.get(KEY)).status == 404
