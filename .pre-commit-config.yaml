@@ -5,5 +5,5 @@ repos:
         name: format, lint, import contracts and types
         entry: .ci/lint
         language: script
-        files: \.(py|md|toml)$
+        files: \.(py|md|toml|importlinter)$
         pass_filenames: false

@@ -1,4 +1,4 @@
-"""Import rules that the import-linter contracts do not cover."""
+"""Import rules that the contracts in `.importlinter` do not cover."""
 
 import re
 from graphlib import TopologicalSorter
