@@ -81,7 +81,7 @@ class ClusterService:
         level_max = self._upgrade.level_max
         obstacles = await self._upgrade.upgrade_blockers() if level < level_max else {}
         named = {str(node): reason for node, reason in obstacles.items()}
-        return UpgradeStatus(level=level, level_max=level_max, obstacles=named, warnings=[])
+        return UpgradeStatus(level=level, level_max=level_max, obstacles=named)
 
     async def upgrade(self) -> UpgradeStatus:
         """Raise the cluster's feature level; for errors see `LevelUpgrader.raise_cluster_level`."""

@@ -46,8 +46,6 @@ def upgrade(urls: list[str], yes: bool) -> None:
     click.echo(
         f"All nodes are ready to upgrade from feature level {status.level} to {status.level_max}."
     )
-    for warning in status.warnings:
-        click.echo(f"warning: {warning}")
     click.echo(
         "This cannot be undone: older versions will be unable to join the cluster or open its data"
         " directories."

@@ -9,6 +9,7 @@ import pytest
 from dynamo import JSON, Client, DynamoError
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.storage.disk.directory import FORMAT_OF_LEVEL
+from tests.cluster.archives.single_node import SingleNode
 from tests.cluster.witnesses import Witnesses
 from tests.support.processes import eventually, free_base_port
 from tests.support.releases import BAD_LOG, NEW, PREVIOUS_RELEASE, Node, upgrade
@@ -83,6 +84,17 @@ async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(o
     assert not [found for node in nodes for found in BAD_LOG.findall(node.log.read_text())]
 
 
+async def test_commands_of_the_previous_release_decode_a_new_nodes_responses(old, tmp_path):
+    node = SingleNode(tmp_path, free_base_port(3))
+    rows = tmp_path / "rows.jsonl"
+    rows.write_text('{"key": "k", "value": "imported"}\n')
+    async with node.running(NEW), Client([node.url]) as client:
+        for arguments in ("cluster", "upgrade", "--yes"), ("import", "b", rows):
+            command = await asyncio.create_subprocess_exec(*old, *arguments, "--node", node.url)
+            assert await command.wait() == 0
+        assert (await client.bucket("b").get("k")).value.body == b"imported"
+
+
 @pytest.mark.thorough
 async def test_upgrade_with_a_node_down_loses_no_write_and_delivers_every_hint(old, nodes):
     *living, dead = nodes
@@ -154,7 +166,7 @@ class RetryingWriters:
             number = next(self.numbers)
             try:
                 if number % 2:
-                    found = await self.lists.get(name)  # `update` needs upgraded nodes
+                    found = await self.lists.get(name)
                     await self.lists.put(name, [*(found.value or []), number], if_match=found)
                 else:
                     await self.singles.put(str(number), number)

@@ -56,19 +56,19 @@ class BucketLimits(Struct, frozen=True):
     """A bucket's limits at a node, so that an import can check a file before it writes.
 
     Attributes:
-        level: the cluster's feature level.
         is_redis_database: Redis clients use the bucket.
         members_max: the most members of one collection.
         time_ms: the cluster's time.
+        level: the cluster's feature level. Unused, but the commands of release 0.15.0 require it.
     """
 
     object_bytes_max: int
     siblings_max: int
     siblings_bytes_max: int
-    level: int
     is_redis_database: bool
     members_max: int = MEMBERS_MAX
     time_ms: int = 0
+    level: int = 0
 
     @property
     def allows_large_collections(self) -> bool:

@@ -72,13 +72,13 @@ class UpgradeStatus(msgspec.Struct, frozen=True, kw_only=True):
         level: The cluster's current feature level.
         level_max: The highest feature level that the responding node supports.
         obstacles: The nodes that are down or too old for `level_max`, each with the reason.
-        warnings: How the new feature level affects existing buckets.
+        warnings: Always empty. The commands of release 0.15.0 require this field.
     """
 
     level: int
     level_max: int
     obstacles: dict[str, str]
-    warnings: list[str]
+    warnings: list[str] = msgspec.field(default_factory=list)
 
 
 def level_fact(level: int) -> Fact:

@@ -6,18 +6,16 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli import main
-from dynamo.core.cluster.levels import UpgradeStatus
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.version import VERSION
 from tests.unit.commands.responses import answers
 
 PATH = "/admin/cluster/upgrade"
 
 
-async def upgrade(node, *flags, typed="", level=12, level_max=13, obstacles=None):
+async def upgrade(node, *flags, typed="", level=LEVEL_MIN, level_max=LEVEL_MAX, obstacles=None):
     for method, at in (("GET", level), ("POST", level_max)):
-        status = UpgradeStatus(
-            level=at, level_max=level_max, obstacles=obstacles or {}, warnings=["mind"]
-        )
+        status = {"level": at, "level_max": level_max, "obstacles": obstacles or {}}
         answers(node, f"{method} {PATH}", status)
     words = ["cluster", "upgrade", *flags, "--node", node.url]
     done = await asyncio.to_thread(CliRunner().invoke, main, words, input=typed)
@@ -30,7 +28,6 @@ async def upgrade(node, *flags, typed="", level=12, level_max=13, obstacles=None
 async def test_upgrade_warns_and_requires_confirmation(node, flags, typed, agreed):
     done, has_switched = await upgrade(node, *flags, typed=typed)
     assert "cannot be undone" in done.output
-    assert "mind" in done.output
     assert (has_switched, done.exit_code) == (agreed, 0 if agreed else 1)
 
 
@@ -41,10 +38,10 @@ async def test_upgrade_reports_blocking_node(node):
 
 
 async def test_upgrade_is_idempotent(node):
-    done, has_switched = await upgrade(node, level=13)
+    done, has_switched = await upgrade(node, level=LEVEL_MAX)
     assert (has_switched, done.exit_code) == (False, 0)
 
 
 async def test_node_on_previous_release_is_not_reported_as_upgraded(node):
-    done, _ = await upgrade(node, level=12, level_max=12)
+    done, _ = await upgrade(node, level_max=LEVEL_MIN)
     assert f"restart every node with {VERSION}" in done.stderr

@@ -71,10 +71,10 @@ class ImportExportHandlers:
             config.object_bytes_max,
             config.siblings_max,
             config.siblings_bytes_max,
-            api.level,
             is_database,
             MEMBERS_MAX if is_sloppy else CHUNKED_MEMBERS_MAX,
             api.cluster_ms(),
+            api.level,
         )
         return HttpReply(200, JSON + VARY, msgspec.json.encode(limits))
 
