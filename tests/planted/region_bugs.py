@@ -1,6 +1,6 @@
 """Planted bugs in inter-region replication (see `docs/design/regions.md` and `bugs.py`)."""
 
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 
 from msgspec.structs import replace
 
@@ -25,7 +25,6 @@ from dynamo.features.regions.node.tombstone_collection import (
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import state_clock_digest
-from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.messages.tombstones import TombstoneClockPoll, TombstoneCollect
 from tests.planted.replacing import replaced
 from tests.planted.tombstone_bugs import takes_messages_however_old
@@ -320,9 +319,8 @@ def pieces_of_any_age():
     Failure: a stale state arrives after the tombstone has been collected.
     """
 
-    async def send(transfer, piece):
-        return await transfer._link.call_in_window(
-            transfer._region, piece, TrafficLane.LARGE, len(piece.data)
-        )
+    def record_once(transfer):
+        transfer._services.stores.watch.record_key_removal(transfer._key)
+        return nullcontext()
 
-    return _instead(RegionStateTransfer, "_send", send)
+    return _instead(RegionStateTransfer, "_holding_key", record_once)

@@ -3,9 +3,8 @@
 from collections import Counter
 from unittest.mock import patch
 
-from dynamo.node.peers.slow_links import handler, sender
+from dynamo.node.peers.slow_links import calls, handler, sender
 from dynamo.node.peers.slow_links.sender import SlowLinkSender
-from dynamo.node.peers.slow_links.transfers import PeerTransfer
 from dynamo.node.requests.primary_wait import PrimaryWait
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.transfers import futile_reads
@@ -29,7 +28,7 @@ def holds_keys_only_when_a_transfer_begins():
 
 
 def does_not_resume_transfers():
-    return patch.object(PeerTransfer, "_can_resume_after", lambda _transfer, _error: False)
+    return patch.object(calls, "_can_resume_after", lambda _error: False)
 
 
 def never_applies_the_window():

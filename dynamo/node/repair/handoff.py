@@ -39,7 +39,7 @@ from dynamo.node.calls import Send, has_stored_state, in_background
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.peers.slow_links.transfers import ReplyLost
+from dynamo.node.peers.slow_links.calls import ReplyLost
 from dynamo.node.repair.handoff_progress import HandoffProgress
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.pipeline import ConcurrentSteps, RepairPipeline

@@ -10,7 +10,6 @@ from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
-from dynamo.node.peers.slow_links.transfers import RequestUpload
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.transfers.measured_link import MeasuredLink
 from dynamo.storage.hints.hints import HintStore
@@ -93,9 +92,5 @@ class TransferReports(Part):
         running_bytes = sum(transfer.size_bytes for transfer in link.transfers)
         arrived_bytes = sum(transfer.arrived_bytes for transfer in link.transfers)
         # A hint stays in the store while it is uploaded, and must not be counted twice.
-        upload_bytes = sum(
-            transfer.size_bytes
-            for transfer in link.transfers
-            if isinstance(transfer, RequestUpload)
-        )
+        upload_bytes = sum(transfer.size_bytes for transfer in link.transfers if transfer.is_upload)
         return max(hint_bytes - upload_bytes, 0) + running_bytes - arrived_bytes

@@ -9,7 +9,7 @@ import asyncio
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Final
 
 from dynamo.node.transfers.pieces import PieceTransfer
 
@@ -31,7 +31,7 @@ class FutileReads:
             await asyncio.sleep(self._paused_until_s - self._clock_s())
 
     @contextmanager
-    def observing(self, download: PieceTransfer[Any]) -> Iterator[None]:
+    def observing(self, download: PieceTransfer) -> Iterator[None]:
         """Begin a pause if a download is cancelled at its deadline with less than half fetched."""
         began_s = self._clock_s()
         try:

@@ -124,7 +124,7 @@ class MeasuredLink:
         )
         self.is_slow = False
         self.is_crowded = False
-        self.transfers: list[PieceTransfer[Any]] = []
+        self.transfers: list[PieceTransfer] = []
         self.piece_arrived_s = -math.inf
         self.transfer_slots = {lane: asyncio.Semaphore(TRANSFERS_AT_ONCE) for lane in TrafficLane}
         self.futile_reads = FutileReads()

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from mmh3 import mmh3_x64_128_digest as checksum_of
 from msgspec.structs import replace
 
 from chaos.checkers.recordings.values import make_incompressible_text
@@ -10,7 +11,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import until
 from dynamo.core.ids import encode_key
 from dynamo.errors import NotReady
-from dynamo.features.regions.node.sending import pieces
+from dynamo.features.regions.messages.requests import RegionPutPiece
 from tests.simulation.regions.globe import cart, link_of, on_globe, options_of
 from tests.simulation.swarm.regions.clients import RESIDENT
 
@@ -126,7 +127,7 @@ def test_invalid_fragments_of_large_key_are_rejected_without_effect():
         await narrowed(globe)
         us1, key = globe.worlds["us"].node("us1"), encode_key(LARGE)
         [origin] = us1.view.regions.region_config.shares
-        first = pieces.make_opening_piece(origin, key, b"state", sender=1)
+        first = RegionPutPiece(origin, key, 1, checksum_of(b"state"), len(b"state"), 0, b"")
         link, eu = link_of(globe, "us1"), globe.cards["eu"].identity
         for why, changed in (
             ("earlier pieces", {"offset": 2, "data": b"ate"}),

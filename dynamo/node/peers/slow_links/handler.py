@@ -14,8 +14,8 @@ from dynamo.errors import BadRequest, DynamoError, Overloaded, RequestError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.peers.slow_links.calls import OUTAGE_S_MAX, PIECE_BYTES_MAX
 from dynamo.node.peers.slow_links.held_keys import KeyHolder, keys_in
-from dynamo.node.peers.slow_links.transfers import OUTAGE_S_MAX, PIECE_BYTES_MAX
 from dynamo.node.transfers.staging import StagedTransfer
 from dynamo.rpc.frames import encode_enclosed, parse_enclosed_request
 from dynamo.rpc.messages.base import Reply

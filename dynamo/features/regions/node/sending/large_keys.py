@@ -19,8 +19,7 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import SlowKey
 from dynamo.errors import DynamoError
 from dynamo.features.regions.messages.requests import RegionPut, RegionReadDigests
-from dynamo.features.regions.node.chunks import CollectionTransfer
-from dynamo.features.regions.node.sending import pieces
+from dynamo.features.regions.node.sending.pieces import RegionStateTransfer
 from dynamo.features.regions.node.services import RegionServices
 from dynamo.node.context import NodeContext
 from dynamo.node.tasks import Tasks
@@ -60,7 +59,7 @@ class _UnsentKey:
     failures: int = 0
     problem: str = ""
     arrived_bytes: int = 0
-    transfer: pieces.RegionStateTransfer | CollectionTransfer | None = None
+    transfer: RegionStateTransfer | None = None
 
 
 class LargeKeySender:
@@ -112,11 +111,12 @@ class LargeKeySender:
         if key is None or self._ctx.clock_s() < (waiting := self._keys[key]).since_s + SLOW_S:
             return None
         bucket_type, bucket, name = (part.decode(errors="replace") for part in decode_key(key))
+        progress = waiting.transfer.progress if waiting.transfer else waiting
         return SlowKey(
             bucket=f"{bucket_type}/{bucket}",
             key=name,
             size_bytes=waiting.size_bytes,
-            arrived_bytes=(waiting.transfer or waiting).arrived_bytes,
+            arrived_bytes=progress.arrived_bytes,
             waited_ms=self._ctx.ms_since(waiting.since_s),
             problem=waiting.problem,
         )
@@ -190,8 +190,9 @@ class LargeKeySender:
     def _record_failure(self, waiting: _UnsentKey, error: DynamoError) -> float:
         ctx = self._ctx
         transfer = waiting.transfer
-        if transfer and (transfer.arrived_bytes > waiting.arrived_bytes or not transfer.is_wanted):
-            waiting.arrived_bytes = transfer.arrived_bytes
+        arrived_bytes = transfer.progress.arrived_bytes if transfer else 0
+        if transfer and (arrived_bytes > waiting.arrived_bytes or not transfer.is_wanted):
+            waiting.arrived_bytes = arrived_bytes
             waiting.failures = 0
             waiting.problem = ""
             return RETRY_S
@@ -212,29 +213,19 @@ class LargeKeySender:
                 self._give_up(key)
                 return
             page = RegionPut(self._origin, [key], [state])
+            transfer = RegionStateTransfer(
+                ctx, self._services, self._region, page, is_paced=waiting.is_paced
+            )
             if root_chunk_ids_in_encoded(state):
-                sent = CollectionTransfer(
-                    ctx, self._services, self._region, page, waiting.arrived_bytes
-                )
-                waiting.transfer = sent
-                await sent.run(is_paced=waiting.is_paced)
+                waiting.transfer = transfer
+                await transfer.send_collection(waiting.arrived_bytes)
             elif len(state) <= window.size_bytes:
                 await self._local.send_states(
                     self._region, page, TrafficLane.LARGE, is_paced=waiting.is_paced
                 )
             else:
-                first = pieces.make_opening_piece(self._origin, key, state, self._sender)
-                waiting.transfer = pieces.RegionStateTransfer(
-                    ctx,
-                    self._services.stores,
-                    self._local,
-                    self._link,
-                    self._region,
-                    first,
-                    state,
-                    is_paced=waiting.is_paced,
-                )
-                is_sent = await waiting.transfer.run()
+                waiting.transfer = transfer
+                is_sent = await transfer.send_pieces(self._sender)
                 # Delay the next transfer of this key, so that another node that waits to send it
                 # gets a turn.
                 waiting.due_s = ctx.clock_s() + (3 if is_sent else 1) * RETRY_S

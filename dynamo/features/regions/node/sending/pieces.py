@@ -1,43 +1,44 @@
 """Sends one large state to another region in pieces, however long that takes.
 
 The node that receives a piece passes it to the key's first reachable primary, which keeps it in
-memory. So a transfer resumes where it was cut off, and two nodes do not send one key at once.
+memory. So a transfer resumes where it was cut off, and two nodes do not send one key at once. The
+pieces of a large collection are its chunks (`../chunks.py`), followed by its root record.
 
-Why an old state cannot arrive after its tombstone was collected (`node/tombstones/collector.py`
-explains the *rounds* of clock polls and the *waits* between them):
-
-1. Pieces have no effect, except the last one. That has the time limit of any message.
-2. When the sender reads the state, and before each piece, it records the key as if a value had been
-   removed, which delays collecting its tombstone. It abandons the transfer if two records are more
-   than one wait (`in_flight_wait_s`) apart.
-3. If the state is stale, it was read before the sender answered the last round. The key is
-   collected only if the sender has no record since the first round, two waits earlier. So by step 2
-   its last piece was sent before the first round, and has had its effect before the last.
+An old state cannot arrive after its tombstone was collected, for the same reason as between peers
+(step 8 in `node/tombstones/collector.py`). The sender holds the key from the moment it reads the
+state until the transfer has ended, which postpones the collection. Only the last piece has an
+effect, and it has the time limit of any message.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
 from mmh3 import mmh3_x64_128_digest as checksum_of
-from msgspec import structs
 from msgspec.structs import replace
 
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionId
-from dynamo.errors import BadRequest, DynamoError, NotReady
+from dynamo.errors import BadRequest, ChunksMissing, DynamoError, NotReady
 from dynamo.features.regions.messages.requests import LargeStateProgress, RegionPut, RegionPutPiece
-from dynamo.features.regions.node.link import RegionLink
-from dynamo.features.regions.node.local_region import LocalRegion
 from dynamo.features.regions.node.quorums import too_few_primaries_error, write_quorum_of
 from dynamo.features.regions.node.receiving import store_states_from_region
 from dynamo.features.regions.node.services import RegionServices
 from dynamo.features.regions.node.tombstone_collection import in_flight_wait_s
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.chunks.answers import PIN_S_MAX, pin_chunks
 from dynamo.node.part import Handlers, IncomingCall, Part
-from dynamo.node.stores.stores import Stores
 from dynamo.node.transfers.pieces import PieceTransfer
-from dynamo.node.transfers.window import CongestionWindow, TrafficLane
-from dynamo.rpc.messages.base import Reply
+from dynamo.node.transfers.window import TrafficLane
+from dynamo.rpc.messages.base import R, Reply, Request
+from dynamo.rpc.messages.chunks import (
+    MissingChunksReply,
+    ReadChunks,
+    RegionStoreChunks,
+    StoreChunks,
+)
 
 PIECES_MAX: Final = 32
 """The most pieces of one state in flight."""
@@ -46,88 +47,127 @@ KEPT_S: Final = 300.0
 """How long the receiver keeps an incomplete state after its last piece."""
 
 
-class RegionStateTransfer(PieceTransfer[bool]):
-    """One attempt to send a large state to another region in pieces.
-
-    The state must have been read in the current event loop iteration. `run` returns once a write
-    quorum in the other region has the whole state. After a short outage it resumes with the same
-    state, since a newer one would start from zero. It returns False if another node is sending the
-    key, or the earlier pieces are gone.
+class RegionStateTransfer:
+    """One attempt to send a large state to another region.
 
     Attributes:
         is_wanted: the owner sets this to False to cancel the attempt.
+        progress: how much of the state, or of its chunks, has arrived.
     """
 
     def __init__(
         self,
         ctx: NodeContext,
-        stores: Stores,
-        local: LocalRegion,
-        link: RegionLink,
+        services: RegionServices,
         region: RegionId,
-        first: RegionPutPiece,
-        state: bytes,
+        page: RegionPut,
         *,
         is_paced: bool,
     ) -> None:
-        """`first` is a piece without data, which asks the receiver for the offset to resume at."""
-        wait_s = in_flight_wait_s(ctx.cluster.stragglers_s_max)
-        super().__init__(TrafficLane.LARGE, len(state), pieces_max=PIECES_MAX, outage_s_max=wait_s)
+        """`page` has one state. It must be read, and its transfer begun, in one loop iteration."""
         self.is_wanted = True
-        self._ctx = ctx
-        self._stores = stores
-        self._local = local
-        self._link = link
+        self._services = services
         self._region = region
-        self._first = first
-        self._state = state
+        self._page = page
+        [self._key] = page.keys
+        [self._state] = page.states
         self._is_paced = is_paced
-        self._recorded_s = ctx.clock_s()
-        stores.watch.record_key_removal(first.key)
+        self.progress = PieceTransfer(
+            window=services.link.connection_state(region).window,
+            lane=TrafficLane.LARGE,
+            size_bytes=len(self._state),
+            piece_bytes=partial(services.local.message_bytes_max, region, is_paced=is_paced),
+            pieces_max=PIECES_MAX,
+            outage_s_max=in_flight_wait_s(ctx.cluster.stragglers_s_max),
+        )
 
-    async def _attempt(self) -> bool:
-        assembled = await self._send(self._first)
-        if assembled.is_taken or (self.arrived_bytes and not assembled.size_bytes):
+    async def send_pieces(self, sender: int) -> bool:
+        """Send the state, and return once a write quorum in the other region has it.
+
+        After a short outage the transfer resumes with the same state, since a newer one would start
+        from zero. Returns False if another node is sending the key, or the earlier pieces are gone.
+        """
+        state = self._state
+        checksum = checksum_of(state)
+        opening = RegionPutPiece(self._page.origin, self._key, sender, checksum, len(state), 0, b"")
+        with self._holding_key():
+            return await self.progress.retry(
+                partial(self._resume, opening), lambda _error: self.is_wanted
+            )
+
+    async def _resume(self, opening: RegionPutPiece) -> bool:
+        progress = self.progress
+        assembled = await self._call(opening, len(self._key))
+        if assembled.is_taken or (progress.arrived_bytes and not assembled.size_bytes):
             return False
-        await self._move_from(min(max(assembled.size_bytes, 0), self.size_bytes - 1))
+        offset = min(max(assembled.size_bytes, 0), progress.size_bytes - 1)
+        await progress.move_from(offset, partial(self._send_piece, opening))
         return True
 
-    async def _move_piece(self, offset: int, size_bytes: int) -> None:
-        piece = replace(self._first, offset=offset, data=self._state[offset : offset + size_bytes])
-        if (await self._send(piece)).is_taken:
+    async def _send_piece(self, opening: RegionPutPiece, offset: int, size_bytes: int) -> None:
+        piece = replace(opening, offset=offset, data=self._state[offset : offset + size_bytes])
+        if (await self._call(piece, len(self._key) + size_bytes)).is_taken:
             raise NotReady("another node has taken over the transfer")
-
-    def _window(self) -> CongestionWindow:
-        return self._link.connection_state(self._region).window
-
-    def _piece_bytes(self) -> int:
-        return self._local.message_bytes_max(self._region, is_paced=self._is_paced)
-
-    def _can_resume_after(self, error: DynamoError) -> bool:
-        return self.is_wanted
-
-    async def _pause_after_piece(self, offset: int, size_bytes: int) -> None:
         if self._is_paced:
-            await self._local.pause_after_sending([self._state[offset : offset + size_bytes]])
+            await self._services.local.pause_after_sending([piece.data])
 
-    async def _send(self, piece: RegionPutPiece) -> LargeStateProgress:
-        ctx = self._ctx
-        now_s = self._ctx.clock_s()
-        if not self.is_wanted or now_s > self._recorded_s + in_flight_wait_s(
-            ctx.cluster.stragglers_s_max
-        ):
-            raise NotReady("the transfer expired or was cancelled; the key must be read again")
-        if not self._link.can_replicate_to(piece.origin, self._region, [piece.key]):
+    async def send_collection(self, arrived_bytes: int) -> None:
+        """Send the chunks that the region lacks, then the root record.
+
+        `arrived_bytes` is the size of the chunks that earlier attempts have sent.
+        """
+        self.progress.arrived_bytes = arrived_bytes
+        services = self._services
+        roots = root_chunk_ids_in_encoded(self._state)
+        sources = services.chunks.chunk_sources(self._key)
+
+        async def read(request: ReadChunks) -> list[bytes]:
+            request = replace(request, bytes_max=self.progress.piece_bytes(), pin_s=PIN_S_MAX)
+            return (await services.chunks.read_page(sources, request)).chunks
+
+        objects = services.stores.objects
+        with self._holding_key():
+            pin = partial(pin_chunks, objects.chunks.chunks_of(self._key), roots, PIN_S_MAX)
+            objects.steps.run_and_respond(pin, lambda _: None)
+            await services.chunks.copy(self._key, roots, read, self._send_chunks)
+            await self.progress.window.admit(TrafficLane.LARGE)
+            self._check_may_continue()
+            if await services.local.send_states(
+                self._region, self._page, TrafficLane.LARGE, is_paced=self._is_paced
+            ):
+                raise ChunksMissing(
+                    "the key was transferred and is still being copied within that region"
+                )
+
+    async def _send_chunks(self, page: StoreChunks) -> MissingChunksReply:
+        await self.progress.window.admit(TrafficLane.LARGE)
+        request = RegionStoreChunks(self._page.origin, page.key, page.roots, page.chunks)
+        size_bytes = sum(map(len, page.chunks))
+        missing = await self._call(request, size_bytes)
+        self.progress.arrived_bytes += size_bytes
+        if self._is_paced:
+            await self._services.local.pause_after_sending(page.chunks)
+        return missing
+
+    async def _call(self, request: Request[R], size_bytes: int) -> R:
+        self._check_may_continue()
+        link = self._services.link
+        return await link.call_in_window(self._region, request, TrafficLane.LARGE, size_bytes)
+
+    def _check_may_continue(self) -> None:
+        if not self.is_wanted:
+            raise NotReady("the transfer was cancelled; the key must be read again")
+        if not self._services.link.can_replicate_to(self._page.origin, self._region, [self._key]):
             raise NotReady("the region link is closed")
-        self._recorded_s = now_s
-        self._stores.watch.record_key_removal(piece.key)
-        size_bytes = len(piece.key) + len(piece.data)
-        return await self._link.call_in_window(self._region, piece, TrafficLane.LARGE, size_bytes)
 
-
-def make_opening_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionPutPiece:
-    """The piece without data that begins a transfer."""
-    return RegionPutPiece(origin, key, sender, checksum_of(state), len(state), 0, b"")
+    @contextmanager
+    def _holding_key(self) -> Iterator[None]:
+        tracker = self._services.stores.watch
+        tracker.record_keys_in_transit([self._key], 1)
+        try:
+            yield
+        finally:
+            tracker.record_keys_in_transit([self._key], -1)
 
 
 class RegionStateAssembler(Part):
@@ -205,9 +245,7 @@ class RegionStateAssembler(Part):
             incoming.respond(LargeStateProgress(end))
 
         page = RegionPut(piece.origin, [piece.key], [whole])
-        store_states_from_region(
-            ctx, self._services, page, structs.replace(incoming, respond=stored)
-        )
+        store_states_from_region(ctx, self._services, page, replace(incoming, respond=stored))
 
     def _forget_sender(self, key: bytes) -> None:
         del self._incoming_states[key]
