@@ -33,7 +33,7 @@ from dynamo.errors import (
     StaleEpoch,
     UnknownEpoch,
 )
-from dynamo.node.calls import DONE
+from dynamo.node.calls import DONE, Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
@@ -207,15 +207,18 @@ class EpochSynchroniser(Part):
         timeout_s: float,
         on_reply: OnReply[Any],
         lane: Lane = Lane.CLIENT,
+        through: Send | None = None,
     ) -> None:
         """Send a request. If the peer's placement is outdated, send it ours and retry.
 
         If the peer does not adopt the placement in time, `on_reply` gets `UnknownEpoch`.
+        `through` replaces `Peers.send` for this request.
         """
         call = OutgoingCall(
             node, request, timeout_s, on_reply, lane, self._clock_s(), self.follow_ups
         )
-        self._peers.send(node, request, timeout_s, call.receive, lane)
+        call.send_again = through
+        (through or self._peers.send)(node, request, timeout_s, call.receive, lane)
 
     def _update_peer(self, call: OutgoingCall, refusal: UnknownEpoch) -> None:
         """Send the placement to a peer that does not know it, and then the request again."""
@@ -239,7 +242,8 @@ class EpochSynchroniser(Part):
         node = call.node
         remaining_s = call.sent_s + call.timeout_s - self._clock_s()
         if error is None and remaining_s > 0:
-            self._peers.send(node, call.request, remaining_s, call.receive, call.lane)
+            send = call.send_again or self._peers.send
+            send(node, call.request, remaining_s, call.receive, call.lane)
         else:
             call.receive(node, error or UnknownEpoch(f"{node} received the placement too late"))
 

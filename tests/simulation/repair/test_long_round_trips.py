@@ -135,13 +135,17 @@ def test_rebuild_over_a_long_fast_link_fetches_few_oversized_values_at_once(monk
     fetch = LargeStateTransfer._fetch
     counts = [0]
 
-    def counted(transfer, send_part, request, reads, on_reply, *parts):
+    def counted(transfer, call, size):
+        on_reply = call.on_reply
+
         def on_fetched(*outcome):
             counts.append(counts[-1] - 1)
             on_reply(*outcome)
 
-        counts.append(counts[-1] + 1)
-        fetch(transfer, send_part, request, reads, on_fetched, *parts)
+        if on_reply.accepts_size(size.size_bytes):
+            counts.append(counts[-1] + 1)
+            call.on_reply = on_fetched
+        fetch(transfer, call, size)
 
     monkeypatch.setattr(LargeStateTransfer, "_fetch", counted)
     run_repair("rebuild", 16, 1_100_000, bytes_per_s=10**9)
