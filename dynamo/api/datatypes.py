@@ -31,10 +31,10 @@ from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.versioning.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown, QuorumError
-from dynamo.node.extensions.updates.coordinator import AppliedUpdate
-from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.updates.coordinator import AppliedUpdate
+from dynamo.node.updates.request import AnyUpdateRequest
 
 _RESULTS = attrgetter("results")
 

@@ -25,9 +25,9 @@ from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.core.quorums.grace import latest_grace_start_s
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError
-from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.requests.key_request import KeyRequest as KeyRequest
 from dynamo.node.requests.sources import TASK_SOURCE
+from dynamo.node.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.work_budget import WorkBudget, WorkShare
 
 _T = TypeVar("_T")

@@ -11,7 +11,7 @@ from dynamo.core.queries.query import Completeness, RangeQuery
 from dynamo.core.queries.rows import decode_row_term
 from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
-from dynamo.node.extensions.coverage.hinted_keys import HintReads
+from dynamo.node.coverage.hinted_keys import HintReads
 from dynamo.node.node import Node
 from dynamo.node.work_budget import WorkShare
 

@@ -30,7 +30,7 @@ from dynamo.core.queries.rows import (
 )
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError, ObjectTooLarge, only_stand_ins
-from dynamo.node.extensions.coverage.hinted_keys import HintReads
+from dynamo.node.coverage.hinted_keys import HintReads
 
 RESULTS_DEFAULT: Final = 100
 

@@ -1,6 +1,6 @@
 """Transactions on the objects of consistent buckets, and the admission of all transactions.
 
-An entry becomes the operation that a single request would send, and `node/extensions/transactions/`
+An entry becomes the operation that a single request would send, and `node/transactions/`
 runs these operations together.
 
 Most failures are lost races, in which an entry's context is *stale*. A version never returns, so no
@@ -50,10 +50,10 @@ from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import ALWAYS, ONLY_CREATES, Condition
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown, UnknownBucketType
-from dynamo.node.extensions.transactions.attempt import Operations, Outcomes, Transaction
-from dynamo.node.extensions.transactions.router import TransactionRouter
 from dynamo.node.node import Node
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.transactions.attempt import Operations, Outcomes, Transaction
+from dynamo.node.transactions.router import TransactionRouter
 
 
 class TransactionEntry(NamedTuple):

@@ -1,6 +1,6 @@
 """Tracks the free disk space of a store, and delays writes while space is being freed.
 
-    short    free space is below `target_free_bytes`: `node/extensions/space/reclaimer.py` runs
+    short    free space is below `target_free_bytes`: `node/space/reclaimer.py` runs
     low      it is below half the target: writes wait, so that they cannot outrun the reclaimer
     full     there is probably no space for another key
 

@@ -1,4 +1,4 @@
-"""A replica's Paxos promises for linearizable updates (`node/extensions/paxos/`).
+"""A replica's Paxos promises for linearizable updates (`node/paxos/`).
 
 The promises are a term (a Paxos ballot number) for each partition, and one *floor*: a lower bound
 for the stamps that order new writes (`core/versioning/stamps.py`). Both only rise. They are rows of

@@ -51,7 +51,7 @@ class SecondaryIndex(DerivedTable):
 
     Attributes:
         is_complete: whether older objects have their entries too
-            (`node/extensions/coverage/index_builder.py`).
+            (`node/coverage/index_builder.py`).
         dead_spans: the runs of entries of expired objects that queries have found.
     """
 

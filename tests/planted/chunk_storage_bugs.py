@@ -4,7 +4,7 @@ from dynamo.core.chunks import heads
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.versioning.siblings import Siblings
-from dynamo.node.extensions.chunks import answers
+from dynamo.node.chunks import answers
 from dynamo.storage.chunks import store
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkPin, KeyChunks

@@ -16,13 +16,13 @@ from dynamo.core.ids import Dot
 from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import OutcomeUnknown
 from dynamo.features.dumps.node import dump_restorer
-from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModeSelector
-from dynamo.node.extensions.updates import objects as object_updates
-from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
-from dynamo.node.extensions.updates.handover import CoordinatorHandover
-from dynamo.node.extensions.updates.rivals import RivalCoordinators
+from dynamo.node.paxos.modes import UpdateMode, UpdateModeSelector
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.forwarder import WriteForwarder
+from dynamo.node.updates import objects as object_updates
+from dynamo.node.updates.coordinator import DataTypeCoordinator
+from dynamo.node.updates.handover import CoordinatorHandover
+from dynamo.node.updates.rivals import RivalCoordinators
 from tests.planted.replacing import replaced
 
 _KeyInOrder = consistent_buckets._KeyInOrder

@@ -8,7 +8,7 @@ from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_sib
 from dynamo.core.quorums import requirements
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.calls import DONE
-from dynamo.node.extensions.coverage.scans import ListingContext
+from dynamo.node.coverage.scans import ListingContext
 from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.requests.reads.read_batches import _BatchCall
 from dynamo.node.streaming.orphans import OrphanCleaner

@@ -12,7 +12,7 @@ from dynamo.core.datatypes.merging import deletes, incarnations
 from dynamo.core.datatypes.merging.overlay import ContentOverlay
 from dynamo.core.datatypes.merging.resets import ResetFinder
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.node.extensions.updates.updater import Updater
+from dynamo.node.updates.updater import Updater
 from tests.planted.replacing import replaced
 
 

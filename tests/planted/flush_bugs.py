@@ -3,11 +3,11 @@
 import asyncio
 
 from dynamo.core.objects.generations import GenerationRegistry
-from dynamo.node.extensions.flush import quorum
-from dynamo.node.extensions.flush.flusher import Flusher
-from dynamo.node.extensions.flush.guard import FlushAgreementGuard
-from dynamo.node.extensions.flush.lost_flushes import LostFlushCheck
-from dynamo.node.extensions.flush.sweeper import FlushedKeySweeper
+from dynamo.node.flush import quorum
+from dynamo.node.flush.flusher import Flusher
+from dynamo.node.flush.guard import FlushAgreementGuard
+from dynamo.node.flush.lost_flushes import LostFlushCheck
+from dynamo.node.flush.sweeper import FlushedKeySweeper
 from dynamo.node.requests import batcher
 from tests.planted.replacing import replaced
 

@@ -12,10 +12,10 @@ from dynamo.core.datatypes import locks
 from dynamo.core.datatypes.operations import CheckObject, ReplaceObject
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 from dynamo.features.watches.node.reporter import ChangeReporter
-from dynamo.node.extensions.transactions.attempt import TransactionAttempt
-from dynamo.node.extensions.transactions.requests import StepRunner
-from dynamo.node.extensions.updates.late_attempts import LateAttemptGuard
-from dynamo.node.extensions.updates.lock_guard import LockGuard
+from dynamo.node.transactions.attempt import TransactionAttempt
+from dynamo.node.transactions.requests import StepRunner
+from dynamo.node.updates.late_attempts import LateAttemptGuard
+from dynamo.node.updates.lock_guard import LockGuard
 from tests.planted.replacing import replaced
 
 

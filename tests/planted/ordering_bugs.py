@@ -18,13 +18,13 @@ from dynamo.core.versioning.stamps import (
 from dynamo.features.redis.api.read_order import ReadRounds
 from dynamo.features.redis.server import plans, set_runs
 from dynamo.features.redis.server.write_order import BatchFootprint
-from dynamo.node.extensions.paxos.acceptor import Acceptor
-from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModeSelector
-from dynamo.node.extensions.paxos.terms import Term, TermRegistry
-from dynamo.node.extensions.updates import linearizable_reads, paxos_steps
-from dynamo.node.extensions.updates.groups import UpdateGrouper
-from dynamo.node.extensions.updates.updater import Updater
+from dynamo.node.paxos.acceptor import Acceptor
+from dynamo.node.paxos.modes import UpdateMode, UpdateModeSelector
+from dynamo.node.paxos.terms import Term, TermRegistry
 from dynamo.node.stores.stores import Stores
+from dynamo.node.updates import linearizable_reads, paxos_steps
+from dynamo.node.updates.groups import UpdateGrouper
+from dynamo.node.updates.updater import Updater
 from dynamo.storage.promises import PaxosPromiseStore
 from tests.planted.replacing import replaced
 

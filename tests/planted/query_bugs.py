@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from dynamo.node.extensions.coverage import queries, query_answers
-from dynamo.node.extensions.coverage.value_rows import IndexRowsCache
+from dynamo.node.coverage import queries, query_answers
+from dynamo.node.coverage.value_rows import IndexRowsCache
 from tests.planted.replacing import replaced
 
 

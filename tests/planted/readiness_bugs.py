@@ -3,7 +3,7 @@
 from unittest.mock import patch
 
 from dynamo.api.readiness import ReadinessCheck
-from dynamo.node.extensions import redis_addresses
+from dynamo.node import redis_addresses
 
 
 def sentinel_keeps_addresses_of_slow_peers():

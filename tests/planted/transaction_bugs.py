@@ -1,4 +1,4 @@
-"""Planted bugs in transactions, for each rule in `dynamo/node/extensions/transactions/`."""
+"""Planted bugs in transactions, for each rule in `dynamo/node/transactions/`."""
 
 from itertools import count
 
@@ -7,10 +7,10 @@ from msgspec.structs import replace
 from dynamo.core.datatypes import locks
 from dynamo.core.datatypes.operations import Lock, SwapSlot
 from dynamo.features.redis.api.replay import ProgramReplay
-from dynamo.node.extensions.transactions.attempt import TransactionAttempt
-from dynamo.node.extensions.transactions.resolver import LockResolver
-from dynamo.node.extensions.transactions.slots import SlotPool
-from dynamo.node.extensions.updates.lock_guard import LockGuard
+from dynamo.node.transactions.attempt import TransactionAttempt
+from dynamo.node.transactions.resolver import LockResolver
+from dynamo.node.transactions.slots import SlotPool
+from dynamo.node.updates.lock_guard import LockGuard
 from tests.planted.replacing import replaced
 
 

@@ -1,6 +1,6 @@
 """Planted bugs in the removal of bucket types. Each omits a step of `type_removal.py`."""
 
-from dynamo.node.extensions.type_removal import TypeFence, TypeRemover
+from dynamo.node.type_removal import TypeFence, TypeRemover
 from tests.planted.replacing import replaced
 
 

@@ -2,7 +2,7 @@
 
 from dynamo.api import contexts
 from dynamo.core.queries.query import Completeness
-from dynamo.node.extensions.coverage.key_lister import KeyLister
+from dynamo.node.coverage.key_lister import KeyLister
 from dynamo.node.requests.reads.quorum_read import QuorumRead
 from tests.planted.replacing import replaced
 

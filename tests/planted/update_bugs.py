@@ -10,8 +10,8 @@ from dynamo.core import conditional_order
 from dynamo.core.expiry import expiry_times
 from dynamo.core.objects import kept_attributes
 from dynamo.http.server.connection import HttpConnection
-from dynamo.node.extensions.updates import objects
 from dynamo.node.requests.writes import put, version_generator
+from dynamo.node.updates import objects
 from tests.planted.replacing import replaced
 
 HOUR_MS = 3_600_000

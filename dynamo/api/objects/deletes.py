@@ -26,9 +26,9 @@ from dynamo.core.versioning.siblings import Context
 from dynamo.errors import (
     BadRequest,
 )
-from dynamo.node.extensions.updates.coordinator import TouchResult
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.delete import DeleteResult
+from dynamo.node.updates.coordinator import TouchResult
 
 
 class ObjectDeletes(ObjectWrites):

@@ -52,11 +52,11 @@ from dynamo.errors import (
     ObjectTooLarge,
     only_stand_ins,
 )
-from dynamo.node.extensions.updates.object_requests import object_result
-from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.put import PutRequest, is_client_waiting
+from dynamo.node.updates.object_requests import object_result
+from dynamo.node.updates.request import AnyUpdateRequest
 
 _STORED: Final = PutResult()
 _SIBLINGS: Final = Conflicts.SIBLINGS  # looking up an enum member is slow

@@ -38,8 +38,8 @@ from dynamo.core.versioning.conditions import (
     Condition,
 )
 from dynamo.errors import DeadlineExceeded
-from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.updates.request import AnyUpdateRequest
 
 _T = TypeVar("_T")
 

@@ -5,7 +5,7 @@ exist from then on, so an active type never changes; changes to its properties a
 An active type wins over every inactive one, so a node that creates it anew before it has heard of
 the activation changes nothing.
 
-A removal (`node/extensions/type_removal.py`) first closes the type, which begins its next *cycle*.
+A removal (`node/type_removal.py`) first closes the type, which begins its next *cycle*.
 A later cycle wins over an earlier one. Within a cycle, the closing type has the lowest rank,
 removed and re-created ones follow in the order of their revisions, and an active one wins.
 

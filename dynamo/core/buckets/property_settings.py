@@ -19,7 +19,7 @@ REDIS_TYPE: Final = b"redis"
 SCRIPTS_BUCKET: Final = Bucket(REDIS_TYPE, b"scripts")
 
 SLOTS_TYPE: Final = b"\xfftransactions"
-"""Holds the commit records of transactions (`node/extensions/transactions/`).
+"""Holds the commit records of transactions (`node/transactions/`).
 
 The name is not UTF-8, so no type can be configured or created with it. Each of its buckets is named
 after its number of replicas, which never changes.

@@ -14,9 +14,9 @@ A bucket's current generation is gossiped (a *fact*), and the highest wins. No s
 
 1. A flush is answered when a *flush quorum* has its generation on disk: enough nodes to overlap
    every read quorum and write quorum, and to be a majority of each key's replicas. A shared bucket
-   needs one in each of its regions (`node/extensions/flush/flusher.py`).
+   needs one in each of its regions (`node/flush/flusher.py`).
 2. A node that gets a request for another generation than its own delays its reply until it has
-   exchanged facts with the sender (`node/extensions/flush/guard.py`).
+   exchanged facts with the sender (`node/flush/guard.py`).
 3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
    coordinator knows of the flush, however long the coordinator was down.
 4. If a request's generation is flushed before the request ends, it is retried in the current one
@@ -31,9 +31,9 @@ A bucket's current generation is gossiped (a *fact*), and the highest wins. No s
    at most one ahead, and can have no effect after a later one was answered.
 7. A node that copies a partition is told all generations as in 2. So moves and refills keep 1 true.
    Until then, a node that lost its disk acknowledges a write only after it has asked enough
-   peers (`node/extensions/flush/lost_flushes.py`).
+   peers (`node/flush/lost_flushes.py`).
 8. A node drops the keys of a generation only when it has a later one on disk
-   (`node/extensions/flush/sweeper.py`). No other node has to agree, since no client can reach
+   (`node/flush/sweeper.py`). No other node has to agree, since no client can reach
    them.
 
 A region joins a shared bucket empty, and must forget its own flushes of it: they would empty the

@@ -25,7 +25,7 @@ OBSTACLE_CHARS_MAX: Final = 200
 class ChunkProgress(NamedTuple):
     """One node's progress in copying the chunks of large collections before a partition moves.
 
-    See `node/extensions/chunks/precopier.py`.
+    See `node/chunks/precopier.py`.
 
     Attributes:
         held: the partitions in which the node stores chunks.

@@ -14,7 +14,7 @@ A write that has taken effect is never applied again, because one of these alway
 3. Its lane was dropped, so the horizon is at least its sequence number.
 4. The key was collected. That takes over two windows (`node/tombstones/collector.py`). The write
    was at most one window ahead of the cluster time, so it is now more than one window behind.
-5. The bucket was flushed after the write began (`node/extensions/updates/late_attempts.py`).
+5. The bucket was flushed after the write began (`node/updates/late_attempts.py`).
 
 A touch keeps the write time of its value, so it records its own time in a lane that no client uses.
 A roll-back needs that time (`core/dumps/roll_back.py`).

@@ -19,7 +19,7 @@ An actor has these eight bytes:
     2  random; in a region, a checksum of the first six and the region's id
 
 The region checksum lets a coordinator distinguish the dots of other regions from those of its own
-(`node/extensions/updates/update.py`). The node checksum lets anyone who knows the members find an
+(`node/updates/update.py`). The node checksum lets anyone who knows the members find an
 actor's node (`core/reports/dots.py`). With M members, M in 65,536 actors match a member by chance
 (twice as many in a region). Reports then show them without a node or, if they belong to no member,
 with a wrong one, and the check for copied lists (`core/datatypes/lists.py`) accepts them.

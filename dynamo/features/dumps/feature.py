@@ -12,7 +12,7 @@ from dynamo.features.dumps.node.dump_restorer import DumpRestorer
 from dynamo.features.dumps.node.lock_tracker import LockTracker
 from dynamo.http.routes.table import HttpFeature
 from dynamo.node.calls import in_background
-from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
+from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.feature import FeatureHooks
 from dynamo.node.node import Node
 

@@ -5,17 +5,11 @@ from functools import partial
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
+from dynamo.node.chunks.chunked_puts import ChunkSupplier
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplier
-from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.flush.guard import FlushAgreementGuard
-from dynamo.node.extensions.flush.lost_flushes import LostFlushCheck
-from dynamo.node.extensions.paxos.acceptor import Acceptor
-from dynamo.node.extensions.paxos.modes import UpdateModeSelector
-from dynamo.node.extensions.paxos.terms import TermRegistry
-from dynamo.node.extensions.redis_addresses import RedisAddresses
-from dynamo.node.extensions.stranded_keys import StrandedKeyCheck
-from dynamo.node.extensions.type_removal import TypeFence, TypeRemover
+from dynamo.node.flush.guard import FlushAgreementGuard
+from dynamo.node.flush.lost_flushes import LostFlushCheck
 from dynamo.node.membership.bucket_properties import BucketPropertyEditor
 from dynamo.node.membership.bucket_types import BucketTypeManager
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -32,6 +26,9 @@ from dynamo.node.membership.seed_check import SeedCheck
 from dynamo.node.membership.upgrade import LevelUpgrader, own_release_info
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.part import HandlerTable
+from dynamo.node.paxos.acceptor import Acceptor
+from dynamo.node.paxos.modes import UpdateModeSelector
+from dynamo.node.paxos.terms import TermRegistry
 from dynamo.node.peers.dispatch import RequestDispatcher
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.peers.large_states import LargeStateTransfer
@@ -41,10 +38,13 @@ from dynamo.node.peers.senders import Senders
 from dynamo.node.peers.slow_links.sender import SlowLinkSender
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.placement.voter import VoteRecord
+from dynamo.node.redis_addresses import RedisAddresses
 from dynamo.node.repair.awaited_hints import AwaitedHints
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.actor_tickets import ActorKeeper
 from dynamo.node.stores.stores import Stores
+from dynamo.node.stranded_keys import StrandedKeyCheck
+from dynamo.node.type_removal import TypeFence, TypeRemover
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore, record_process_start
 from dynamo.storage.engine import Engine

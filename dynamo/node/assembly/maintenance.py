@@ -15,15 +15,11 @@ from dynamo.node.anti_entropy.comparison import HashTreeRequestHandler
 from dynamo.node.anti_entropy.divergence import DivergenceChecker
 from dynamo.node.anti_entropy.verifier import LostKeyVerifier
 from dynamo.node.calls import Send
+from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.chunks.head_hints import CollectionHints
+from dynamo.node.chunks.pulled_heads import PulledCollectionMerger
+from dynamo.node.chunks.upkeep import ChunkUpkeep
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.chunks.head_hints import CollectionHints
-from dynamo.node.extensions.chunks.pulled_heads import PulledCollectionMerger
-from dynamo.node.extensions.chunks.upkeep import ChunkUpkeep
-from dynamo.node.extensions.space.evictor import Evictor
-from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
-from dynamo.node.extensions.space.replica_survey import AskHints, EvictionReplicaReader
-from dynamo.node.extensions.space.victims import VictimSelector
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
@@ -41,6 +37,10 @@ from dynamo.node.repair.summary_builder import SummaryBuilder
 from dynamo.node.replica.replica import Replica
 from dynamo.node.reports.transfer_reports import TransferReports
 from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.space.evictor import Evictor
+from dynamo.node.space.reclaimer import SpaceReclaimer
+from dynamo.node.space.replica_survey import AskHints, EvictionReplicaReader
+from dynamo.node.space.victims import VictimSelector
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.orphans import OrphanCleaner
 from dynamo.node.streaming.pipeline import RepairPipeline

@@ -9,7 +9,7 @@ A request to a peer takes this path:
 
 Three more layers take part only if the request or its reply calls for them (`outgoing.py`):
 
-    chunked_puts.py     supplies the chunks of a large collection (in `node/extensions/chunks/`)
+    chunked_puts.py     supplies the chunks of a large collection (in `node/chunks/`)
     large_states.py     extends the timeout for a large state, and sends an oversized one in pieces
     epochs.py           sends the current placement to an outdated peer, and retries
 """
@@ -38,7 +38,7 @@ from dynamo.storage.objects import ObjectStore
 
 
 class FlushCheck(Protocol):
-    """Refuses requests that could miss a flush (`extensions/flush/lost_flushes.py`)."""
+    """Refuses requests that could miss a flush (`node/flush/lost_flushes.py`)."""
 
     has_passed: bool
 

@@ -1,4 +1,4 @@
-"""Tells listings for which nodes this one holds hints (`extensions/coverage/hint_survey.py`)."""
+"""Tells listings for which nodes this one holds hints (`node/coverage/hint_survey.py`)."""
 
 from typing import Final
 

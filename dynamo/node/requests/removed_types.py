@@ -1,7 +1,7 @@
 """Withholds the acknowledgement of a write whose bucket type was removed while it ran.
 
 Such a write was checked against the old definition, but can only have been stored under a new one
-(`node/extensions/type_removal.py`).
+(`node/type_removal.py`).
 """
 
 import math

@@ -200,7 +200,7 @@ class RedisAddress(Reply):
 
 @request(61, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class AskRedisAddress(Request[RedisAddress]):
-    """Asks whether the peer takes Redis clients (`node/extensions/redis_addresses.py`)."""
+    """Asks whether the peer takes Redis clients (`node/redis_addresses.py`)."""
 
 
 @request(62, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)

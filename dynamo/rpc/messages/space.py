@@ -1,4 +1,4 @@
-"""Messages about the free disk space of replicas (`node/extensions/space/quorum_space.py`)."""
+"""Messages about the free disk space of replicas (`node/space/quorum_space.py`)."""
 
 from dynamo.rpc.messages.base import Done, EpochCheck, Precondition, Reply, Request, reply, request
 

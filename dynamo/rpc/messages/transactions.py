@@ -1,4 +1,4 @@
-"""Messages about transactions (`node/extensions/transactions/`)."""
+"""Messages about transactions (`node/transactions/`)."""
 
 from dynamo.core.cluster.levels import LOCKED_WRITES_LEVEL
 from dynamo.rpc.messages.base import EpochCheck, Precondition, Reply, Request, reply, request

@@ -29,7 +29,7 @@ from dynamo.features.dumps.rules.contents import (
     KeySelection,
     RestorePreparation,
 )
-from dynamo.node.extensions.coverage import scans
+from dynamo.node.coverage import scans
 from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.records import partition_prefix, storage_key_of

@@ -13,7 +13,7 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Conflicts, Value
 from dynamo.errors import LevelTooLow
 from dynamo.features.dumps.rules.contents import KeySelection
-from dynamo.node.extensions.coverage import scans
+from dynamo.node.coverage import scans
 from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.restoring import prepared, restore_dump, states_in, take_dump
 from tests.simulation.support.scenario import in_world

@@ -8,7 +8,7 @@ from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.features.dumps.node.dump_reader import DumpReader
-from dynamo.node.extensions.coverage import scans
+from dynamo.node.coverage import scans
 from tests.simulation.support.asking import put
 from tests.simulation.support.scenario import in_world
 

@@ -16,8 +16,8 @@ from dynamo.features.dumps.messages import TrackLocks
 from dynamo.features.dumps.node import chunk_dumper, lock_tracker
 from dynamo.features.dumps.rules.verifying import DumpVerifier
 from dynamo.node.calls import call
-from dynamo.node.extensions.coverage import scans
-from dynamo.node.extensions.transactions.hold import HOLD_S_MAX
+from dynamo.node.coverage import scans
+from dynamo.node.transactions.hold import HOLD_S_MAX
 from tests.simulation.support.chunks import small_chunks
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.redis_scenarios import THREE, story

@@ -12,9 +12,9 @@ from dynamo.commands.moves_printing import print_move_status
 from dynamo.core.ids import Bucket
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest
-from dynamo.node.extensions.coverage import hinted_keys
-from dynamo.node.extensions.coverage.empty_gateways import CHECK_INTERVAL_S
-from dynamo.node.extensions.coverage.hint_survey import STRICT_WAIT_S_MAX, WAIT_S_MAX
+from dynamo.node.coverage import hinted_keys
+from dynamo.node.coverage.empty_gateways import CHECK_INTERVAL_S
+from dynamo.node.coverage.hint_survey import STRICT_WAIT_S_MAX, WAIT_S_MAX
 from dynamo.node.repair.hint_finder import HintFinder
 from dynamo.rpc.messages.hints import FindHints
 from tests.planted import healing_bugs

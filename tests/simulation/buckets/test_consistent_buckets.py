@@ -24,8 +24,8 @@ from dynamo.errors import BadRequest, ConditionFailed, OutOfSpace, RequestError
 from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.rules.contents import RestorePageRequest
 from dynamo.node.calls import await_commit
-from dynamo.node.extensions.stranded_keys import StrandedKeyCheck
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.stranded_keys import StrandedKeyCheck
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.copies import copies_by_node, holders, primaries

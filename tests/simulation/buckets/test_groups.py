@@ -13,7 +13,7 @@ from chaos.simulation.front_ends import HTTP_PORT, serve_clients
 from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import Key, encode_key
-from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
+from dynamo.node.coverage.query_answers import LocalRangeQueryHandler
 from dynamo.node.repair.handoff import Handoff
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world

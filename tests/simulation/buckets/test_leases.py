@@ -110,7 +110,7 @@ def test_delete_that_races_the_store_wins(kind):
 
 
 def test_stale_value_beats_a_racing_delete_without_its_rule(monkeypatch):
-    name = "dynamo.node.extensions.updates.objects.as_loaded_value"
+    name = "dynamo.node.updates.objects.as_loaded_value"
     monkeypatch.setattr(name, lambda value, *_: value)
     assert run("lww", count_stale_values) > 0
 

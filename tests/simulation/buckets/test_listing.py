@@ -13,7 +13,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, NodeId, encode_key
 from dynamo.core.queries.query import Completeness
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
-from dynamo.node.extensions.coverage import scans
+from dynamo.node.coverage import scans
 from dynamo.node.node import Node
 from dynamo.settings.schema import NodeConfig
 from dynamo.storage.records import storage_key_of

@@ -14,8 +14,8 @@ from chaos.simulation.world import until
 from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.core.datatypes.locks import has_any_lock
 from dynamo.core.ids import Key, encode_key
-from dynamo.node.extensions.transactions.attempt import TransactionAttempt
-from dynamo.node.extensions.transactions.requests import StepRunner
+from dynamo.node.transactions.attempt import TransactionAttempt
+from dynamo.node.transactions.requests import StepRunner
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.redis_scenarios import THREE, cut_off
@@ -341,7 +341,7 @@ def test_queries_and_watches_show_only_committed_writes(monkeypatch, has_committ
 
 
 def test_locked_keys_neither_expire_nor_are_collected(monkeypatch):
-    monkeypatch.setattr("dynamo.node.extensions.transactions.resolver.SWEEP_PAUSE_S", 1000)
+    monkeypatch.setattr("dynamo.node.transactions.resolver.SWEEP_PAUSE_S", 1000)
 
     @story(QUICK)
     async def _(_world):

@@ -14,9 +14,9 @@ from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.values import Value
 from dynamo.errors import QuorumError
 from dynamo.node.calls import await_commit
-from dynamo.node.extensions.coverage import queries
-from dynamo.node.extensions.coverage.index_builder import IndexBuilder
-from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
+from dynamo.node.coverage import queries
+from dynamo.node.coverage.index_builder import IndexBuilder
+from dynamo.node.coverage.query_answers import LocalRangeQueryHandler
 from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.tables import Table

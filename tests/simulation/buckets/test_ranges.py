@@ -22,7 +22,7 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.core.queries.query import Bounds
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import join_contexts
-from dynamo.node.extensions.coverage import queries, query_answers
+from dynamo.node.coverage import queries, query_answers
 from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.planted import query_bugs

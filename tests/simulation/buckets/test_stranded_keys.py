@@ -10,7 +10,7 @@ from chaos.simulation.front_ends import serve_clients, url
 from chaos.simulation.world import WorldOptions
 from dynamo import Client
 from dynamo.core.ids import Key
-from dynamo.node.extensions.stranded_keys import RECORD_KEY
+from dynamo.node.stranded_keys import RECORD_KEY
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.tables import Table
 from tests.simulation.support.one_object import bodies, context_in, read, remove, write

@@ -18,7 +18,7 @@ from dynamo.features.dumps.api.dumps import DumpService
 from dynamo.features.dumps.node import chunk_dumper as dumps
 from dynamo.features.dumps.rules.contents import DumpCursor, DumpPageRequest, KeySelection
 from dynamo.features.dumps.rules.tries import ChunkOrderChecker
-from dynamo.node.extensions.chunks.answers import PIN_S_MAX
+from dynamo.node.chunks.answers import PIN_S_MAX
 from dynamo.storage.engine import DeleteRow
 from dynamo.storage.tables import Table
 from tests.planted import chunk_storage_bugs as bugs

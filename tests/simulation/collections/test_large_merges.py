@@ -10,7 +10,7 @@ from dynamo.core.datatypes.members import rewrite
 from dynamo.core.support.metrics import values_by_name
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.server.commands.command import TIMEOUT_S
-from dynamo.node.extensions.chunks import copier
+from dynamo.node.chunks import copier
 from tests.simulation.support.chunks import wrong_chunks
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.redis_scenarios import cut_off, run_command, story

@@ -10,7 +10,7 @@ from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.objects.generations import Generation
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest
-from dynamo.node.extensions.flush.sweeper import FlushedKeySweeper
+from dynamo.node.flush.sweeper import FlushedKeySweeper
 from dynamo.rpc.connection import PeerConnection
 from tests.search import sized
 from tests.simulation.support.reshaping import change_membership

@@ -14,7 +14,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
-from dynamo.node.extensions.stranded_keys import StrandedKeyCheck
+from dynamo.node.stranded_keys import StrandedKeyCheck
 from dynamo.node.streaming.partition_copier import PartitionCopier
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in

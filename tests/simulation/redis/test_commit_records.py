@@ -56,7 +56,7 @@ def test_record_has_no_values_and_the_replicas_of_its_most_replicated_key():
 
 @pytest.mark.parametrize("n_val", [1, 5])
 def test_record_survives_a_change_of_its_keys_replicas(monkeypatch, n_val):
-    monkeypatch.setattr("dynamo.node.extensions.transactions.resolver.SWEEP_PAUSE_S", 1000)
+    monkeypatch.setattr("dynamo.node.transactions.resolver.SWEEP_PAUSE_S", 1000)
 
     @story(replace(THREE, nodes=5))
     async def _(world, first, second, _third):
@@ -72,7 +72,7 @@ def test_record_survives_a_change_of_its_keys_replicas(monkeypatch, n_val):
 
 @pytest.mark.parametrize(("has_committed", "value"), [(False, None), (True, "1")])
 def test_transaction_of_level_14_is_ended_after_the_upgrade(monkeypatch, has_committed, value):
-    monkeypatch.setattr("dynamo.node.extensions.transactions.resolver.SWEEP_PAUSE_S", 1000)
+    monkeypatch.setattr("dynamo.node.transactions.resolver.SWEEP_PAUSE_S", 1000)
 
     async def scenario(world):
         await at_previous_level(world)

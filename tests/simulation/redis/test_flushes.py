@@ -20,7 +20,7 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady, QuorumError
 from dynamo.features.dumps.rules.contents import KeySelection
 from dynamo.features.redis.api.databases import DATABASES
-from dynamo.node.extensions.coverage import key_counter, scans
+from dynamo.node.coverage import key_counter, scans
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.streaming.partition_copier import CopyCursor

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.node.extensions.paxos.terms import FLOOR_LAG_US
-from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
+from dynamo.node.paxos.terms import FLOOR_LAG_US
 from dynamo.node.requests.reads.finality import Finality
+from dynamo.node.updates.linearizable_reads import LinearizableReads
 from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.redis_scenarios import KEY, THREE, run_command, story

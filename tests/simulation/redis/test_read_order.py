@@ -14,8 +14,8 @@ from chaos.simulation.links import LatencyProfile
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.api.read_order import ReadRounds
 from dynamo.features.redis.server.session import BATCH_MAX
-from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
 from dynamo.node.requests.reads.finality import Finality
+from dynamo.node.updates.linearizable_reads import LinearizableReads
 from tests.planted import ordering_bugs
 from tests.simulation.support.redis_clients import Error, RedisConnection, redis
 from tests.simulation.support.redis_scenarios import THREE, story

@@ -14,7 +14,7 @@ from chaos.simulation.world import until
 from dynamo.core.ids import Key
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.server.set_runs import KEYS_MIN
-from dynamo.node.extensions.transactions.attempt import TransactionAttempt
+from dynamo.node.transactions.attempt import TransactionAttempt
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error, RedisConnection, redis, send
 from tests.simulation.support.redis_scenarios import THREE, story

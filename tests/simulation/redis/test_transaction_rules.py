@@ -12,9 +12,9 @@ from dynamo.core.datatypes.operations import SlotState, SwapSlot
 from dynamo.core.ids import Key
 from dynamo.errors import OutcomeUnknown
 from dynamo.features.redis.api.databases import DATABASES
-from dynamo.node.extensions.transactions import resolver
-from dynamo.node.extensions.transactions.attempt import TransactionAttempt
-from dynamo.node.extensions.transactions.slots import SlotPool
+from dynamo.node.transactions import resolver
+from dynamo.node.transactions.attempt import TransactionAttempt
+from dynamo.node.transactions.slots import SlotPool
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import holders, stored_key
 from tests.simulation.support.redis_clients import Error, redis, send

@@ -13,7 +13,7 @@ from dynamo.core.datatypes.locks import has_any_lock, slot_in, without_locks
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key
 from dynamo.features.redis.api.databases import DATABASES
-from dynamo.node.extensions.transactions.attempt import LockConflict, TransactionAttempt
+from dynamo.node.transactions.attempt import LockConflict, TransactionAttempt
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.records import PARTITION_BYTES
 from dynamo.storage.tables import Table
@@ -92,7 +92,7 @@ def test_sweeper_applies_and_removes_a_record_without_any_reader(monkeypatch):
 
 
 def test_locked_key_is_not_collected_and_expires_after_its_transaction(monkeypatch):
-    monkeypatch.setattr("dynamo.node.extensions.transactions.resolver.SWEEP_PAUSE_S", 1000)
+    monkeypatch.setattr("dynamo.node.transactions.resolver.SWEEP_PAUSE_S", 1000)
 
     @story(QUICK)
     async def _(world, first, second, _third):

@@ -9,7 +9,7 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.node import pacing
 from dynamo.node.calls import await_commit
-from dynamo.node.extensions.flush import sweeper
+from dynamo.node.flush import sweeper
 from dynamo.node.streaming import partition_copier, partition_inventory
 from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.anti_entropy import ReadStates

@@ -25,9 +25,9 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError
-from dynamo.node.extensions.updates import updater
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.updates import updater
 from tests.planted.replacing import replaced
 from tests.simulation.support import lasting_faults
 from tests.simulation.support.asking import key_of

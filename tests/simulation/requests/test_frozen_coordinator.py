@@ -12,11 +12,11 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import NotReady
 from dynamo.node.calls import call
-from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.freezes import DroppedAfterFreeze
 from dynamo.node.requests.key_request import ForwardingPeer
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.put import PutSteps
+from dynamo.node.updates.update import UpdateSteps
 from dynamo.rpc.messages.base import ANY_EPOCH
 from dynamo.rpc.messages.replicas import ForwardPut
 from tests.simulation.support.ports import run_with_ports

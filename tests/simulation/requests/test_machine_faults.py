@@ -19,8 +19,8 @@ from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.errors import DeadlineExceeded, QuorumError
 from dynamo.features.regions.node.quorums import write_quorum_of
-from dynamo.node.extensions.space.replica_survey import nodes_have_all_ttl_extensions
-from dynamo.node.extensions.updates.takeover import TakeoverGuard
+from dynamo.node.space.replica_survey import nodes_have_all_ttl_extensions
+from dynamo.node.updates.takeover import TakeoverGuard
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.scenario import in_world

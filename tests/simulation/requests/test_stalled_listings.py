@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import Completeness
-from dynamo.node.extensions.coverage import scans
+from dynamo.node.coverage import scans
 from tests.simulation.support.ports import run_with_ports
 
 pytestmark = [pytest.mark.simulation]

@@ -17,9 +17,9 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
 from dynamo.http.failures import reply_for_error
-from dynamo.node.extensions.space.evictor import Evictor
-from dynamo.node.extensions.space.replica_survey import EvictionReplicaReader
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.space.evictor import Evictor
+from dynamo.node.space.replica_survey import EvictionReplicaReader
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import hint_accounting_errors, holders, primaries
 from tests.simulation.support.redis_clients import redis
@@ -553,7 +553,7 @@ def test_expired_key_is_kept_while_reachable_majority_does_not_reply(monkeypatch
     async def _(world):
         await put(world, "n1", key("plain"), ttl_s=1, w=3)
         with monkeypatch.context() as patch:
-            patch.setattr("dynamo.node.extensions.space.replica_survey.call_all", ask_in_vain)
+            patch.setattr("dynamo.node.space.replica_survey.call_all", ask_in_vain)
             world.machines["n1"].disk.full = True
             await until(lambda: len(unanswered) >= 2, within_s=20)
             assert not world.sum_counters()["expired_keys_replaced"]
@@ -571,5 +571,5 @@ def test_half_of_primaries_is_not_enough_for_eviction():
         await put(world, "n1", pair)
         await until(lambda: not node.stores.may_have_lost(encode_key(pair)), within_s=20)
         reader = EvictionReplicaReader(node.ctx, node.view, node.stores, None, None)
-        with patch("dynamo.node.extensions.space.replica_survey.call_all", time_out):
+        with patch("dynamo.node.space.replica_survey.call_all", time_out):
             assert await reader.ask_clocks([encode_key(pair)]) == [None]

@@ -11,7 +11,7 @@ from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes import bulk
 from dynamo.core.datatypes.members import rewrite
 from dynamo.errors import Corrupted
-from dynamo.node.extensions.chunks.answers import PIN_S_MAX
+from dynamo.node.chunks.answers import PIN_S_MAX
 from dynamo.storage.chunks import cache, key_chunks
 from dynamo.storage.chunks.rows import chunk_in, chunk_row_prefix
 from dynamo.storage.records import PARTITION_BYTES, unseal

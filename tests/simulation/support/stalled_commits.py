@@ -2,7 +2,7 @@
 
 import asyncio
 
-from dynamo.node.extensions.transactions.attempt import TransactionAttempt
+from dynamo.node.transactions.attempt import TransactionAttempt
 
 
 def stall_next_commit(monkeypatch, *, has_committed):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.node.extensions.coverage import scans
+from dynamo.node.coverage import scans
 from tests.planted import dump_bugs
 from tests.simulation.swarm.engine.part import OneOf
 from tests.simulation.swarm.engine.plan import Round, plan_of

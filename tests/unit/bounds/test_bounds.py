@@ -16,7 +16,7 @@ from dynamo.features.redis.server import connection, plans
 from dynamo.features.redis.server.commands.catalogue import CommandCatalogue
 from dynamo.features.redis.server.commands.table import COMMANDS
 from dynamo.node import work_budget
-from dynamo.node.extensions.transactions.liveness import Liveness
+from dynamo.node.transactions.liveness import Liveness
 from tests.search import sized
 from tests.support.redis_client import front_end
 from tests.unit.bounds import http_requests, redis_requests

@@ -21,7 +21,7 @@ from dynamo.features.dumps.node import dump_reader, dump_restorer
 from dynamo.features.dumps.node.dump_reader import DumpReader
 from dynamo.features.dumps.node.dump_restorer import DumpRestorer
 from dynamo.features.dumps.rules.contents import BucketEntry, DumpCursor, DumpGaps
-from dynamo.node.extensions.coverage import scans
+from dynamo.node.coverage import scans
 from dynamo.system.times import format_time
 from tests.unit.commands.dump_nodes import DUMP, NAMES, PARTIAL, served
 from tests.unit.http.nodes import STARTED_AT_MS

@@ -19,8 +19,8 @@ from dynamo.features.dumps.node.change_collector import ChangeCollector
 from dynamo.features.dumps.node.dump_reader import DumpReader
 from dynamo.features.dumps.rules.contents import DumpCursor
 from dynamo.features.dumps.rules.frames import FrameReader
-from dynamo.node.extensions.coverage import scans
-from dynamo.node.extensions.transactions.attempt import TransactionAttempt
+from dynamo.node.coverage import scans
+from dynamo.node.transactions.attempt import TransactionAttempt
 from tests.unit.commands.dump_nodes import DUMP, NAMES, PARTIAL, served
 
 ACCOUNTS = [f"a{number}" for number in range(8)]

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from dynamo.errors import ChunksMissing, OutcomeUnknown, Overloaded
-from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplier
+from dynamo.node.chunks.chunked_puts import ChunkSupplier
 from dynamo.node.peers.outgoing import OutgoingCall
 from dynamo.node.peers.put_batches import join_batch_replies
 from dynamo.rpc.lanes import Lane

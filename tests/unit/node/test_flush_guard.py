@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.errors import OutcomeUnknown
-from dynamo.node.extensions.flush import guard
+from dynamo.node.flush import guard
 from dynamo.node.part import IncomingCall
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet

@@ -10,7 +10,7 @@ from dynamo.core.objects.generations import Generation
 from dynamo.core.quorums.quorum import Conflicts, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import OutcomeUnknown, Overloaded, PeerLost
-from dynamo.node.extensions.flush import sweeper
+from dynamo.node.flush import sweeper
 from dynamo.node.part import IncomingCall
 from dynamo.node.requests.flush_retry import retry_flushed_requests
 from dynamo.node.requests.scope import RequestScope

@@ -32,8 +32,8 @@ from dynamo.features.dumps.commands.page_source import PageSource
 from dynamo.features.dumps.commands.page_spool import PageSpool
 from dynamo.features.dumps.rules.contents import DumpCursor, DumpPage, KeySelection, PartlyDumpedKey
 from dynamo.features.dumps.rules.tracking import ChangesRequest, TrackingState
-from dynamo.node.extensions.coverage.bulk_replica_client import PAGE_BYTES
-from dynamo.node.extensions.transactions.hold import HOLD_GAP_S, HOLD_S_MAX
+from dynamo.node.coverage.bulk_replica_client import PAGE_BYTES
+from dynamo.node.transactions.hold import HOLD_GAP_S, HOLD_S_MAX
 
 CATCH_UP_S_MIN: Final = 20.0
 """How long the last rounds may take, unless `--retry` is longer."""

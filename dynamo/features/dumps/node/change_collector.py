@@ -22,7 +22,7 @@ from dynamo.features.dumps.rules.bucket_entries import selected_bucket_propertie
 from dynamo.features.dumps.rules.contents import KeySelection
 from dynamo.features.dumps.rules.tracking import ChangesRequest, LockedKeys, TrackingState
 from dynamo.node.calls import call_all
-from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
+from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.node import Node
 
 

@@ -23,8 +23,8 @@ from dynamo.features.dumps.rules.contents import (
     PartlyDumpedKey,
 )
 from dynamo.features.dumps.rules.tries import expected_chunk_ids
-from dynamo.node.extensions.chunks.answers import PIN_S_MAX
-from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.chunks.answers import PIN_S_MAX
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.chunks import ReadChunks
 

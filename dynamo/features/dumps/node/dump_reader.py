@@ -56,13 +56,13 @@ from dynamo.features.dumps.rules.contents import (
     KeySelection,
 )
 from dynamo.features.dumps.rules.tracking import RereadRequest
-from dynamo.node.extensions.coverage import scans
-from dynamo.node.extensions.coverage.bulk_replica_client import (
+from dynamo.node.coverage import scans
+from dynamo.node.coverage.bulk_replica_client import (
     PAGE_BYTES,
     BulkReplicaClient,
     MergedKeyCopies,
 )
-from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_sort_key
+from dynamo.node.coverage.replica_scans import ReplicaScan, merge_sort_key
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.work_budget import BYTES_PER_STEP, WorkBudget

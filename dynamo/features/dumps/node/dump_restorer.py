@@ -51,12 +51,12 @@ from dynamo.features.dumps.rules.origins import completed_restore_fact, restored
 from dynamo.features.dumps.rules.states import DumpedState
 from dynamo.features.dumps.rules.unfinished import RestoreRecord
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.coverage import scans
-from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient, MergedKeyCopies
-from dynamo.node.extensions.paxos.modes import UpdateModeSelector
+from dynamo.node.coverage import scans
+from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient, MergedKeyCopies
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.paxos.modes import UpdateModeSelector
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, split_batch_reply
 from dynamo.node.requests.key_request import KeyRequest, WriteRequest
 from dynamo.node.requests.scope import RequestScope

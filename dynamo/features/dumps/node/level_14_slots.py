@@ -11,8 +11,8 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.features.dumps.rules.contents import encode
-from dynamo.node.extensions.coverage import scans
-from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
+from dynamo.node.coverage import scans
+from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 

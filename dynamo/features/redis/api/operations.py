@@ -58,14 +58,14 @@ from dynamo.features.redis.api.replay import ProgramReplay
 from dynamo.features.redis.node.script_runner import ScriptRunner
 from dynamo.features.redis.rules.command import KeyAccess
 from dynamo.features.redis.rules.scripts import ScriptInputs
-from dynamo.node.extensions.transactions import queue
-from dynamo.node.extensions.transactions.attempt import Operations as Operations
-from dynamo.node.extensions.transactions.attempt import Outcomes as Outcomes
-from dynamo.node.extensions.transactions.attempt import Transaction as Transaction
-from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.node import Node
 from dynamo.node.requests.phases import ENDED
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.transactions import queue
+from dynamo.node.transactions.attempt import Operations as Operations
+from dynamo.node.transactions.attempt import Outcomes as Outcomes
+from dynamo.node.transactions.attempt import Transaction as Transaction
+from dynamo.node.updates.request import AnyUpdateRequest, UpdateRequest
 
 TRANSACTION_KEYS_MAX: Final = queue.KEYS_MAX
 

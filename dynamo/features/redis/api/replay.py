@@ -53,8 +53,8 @@ from dynamo.features.redis.rules.scripts import (
     ScriptInputs,
     failed_script_result,
 )
-from dynamo.node.extensions.transactions.attempt import Decision, Operations, Outcomes
-from dynamo.node.extensions.transactions.queue import KEYS_MAX
+from dynamo.node.transactions.attempt import Decision, Operations, Outcomes
+from dynamo.node.transactions.queue import KEYS_MAX
 
 OPERATIONS_MAX: Final = 2**16
 WRITTEN_BYTES_MAX: Final = 64 * 2**20

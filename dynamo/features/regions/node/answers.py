@@ -32,7 +32,7 @@ from dynamo.features.regions.node.sending.replication_streams import Replication
 from dynamo.features.regions.node.services import RegionServices
 from dynamo.node.anti_entropy.comparison import NODES_MAX, partitions_from_bits
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.flush.flusher import Flusher
+from dynamo.node.flush.flusher import Flusher
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handler, Handlers, IncomingCall, Part, immediate_handler
 from dynamo.node.requests.reads.session_search import SessionSearch

@@ -1,4 +1,4 @@
-"""Copies the chunks of large collections between regions (`node/extensions/chunks/copier.py`).
+"""Copies the chunks of large collections between regions (`node/chunks/copier.py`).
 
 A write's new chunks travel with the collection's root record. If the receiving region lacks other
 chunks, its contact node passes them on to one primary, from which the other primaries fetch them
@@ -14,9 +14,9 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.regions.node.quorums import too_few_primaries_error, write_quorum_of
 from dynamo.features.regions.node.services import RegionServices
+from dynamo.node.chunks.answers import PIN_S_MAX
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.chunks.answers import PIN_S_MAX
-from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.rpc.messages.chunks import (
     ChunksReply,
     MissingChunksReply,

@@ -36,7 +36,7 @@ from dynamo.features.regions.node.services import RegionServices
 from dynamo.features.regions.node.share_joiner import ShareJoiner
 from dynamo.features.regions.node.tombstone_collection import CrossRegionClockPoller
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.flush.flusher import Flusher
+from dynamo.node.flush.flusher import Flusher
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.publisher import FactPublisher

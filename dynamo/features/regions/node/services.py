@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from dynamo.features.regions.node.link import RegionLink
 from dynamo.features.regions.node.local_region import LocalRegion
 from dynamo.node.calls import Send
-from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
 

@@ -9,7 +9,7 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.rebalancing.changes import MembershipChanges
-from dynamo.node.extensions.updates.rivals import RivalCoordinators
+from dynamo.node.updates.rivals import RivalCoordinators
 from tests.planted import condition_bugs as bugs
 from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world

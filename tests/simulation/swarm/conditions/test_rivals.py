@@ -9,9 +9,9 @@ import pytest
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key, encode_key
-from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
-from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.membership.lag_monitor import LagMonitor
+from dynamo.node.updates.last_winners import LastConditionalWrites
+from dynamo.node.updates.rivals import RivalCoordinators
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.conditions.clients import with_bucket_types
 from tests.simulation.swarm.conditions.http_ports import HttpPorts, path_of

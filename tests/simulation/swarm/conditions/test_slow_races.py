@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import pytest
 
 from dynamo.errors import BallotTooLow
-from dynamo.node.extensions.updates.rivals import RivalCoordinators
-from dynamo.node.extensions.updates.takeover import TakeoverGuard
+from dynamo.node.updates.rivals import RivalCoordinators
+from dynamo.node.updates.takeover import TakeoverGuard
 from tests.search import SEARCH
 from tests.simulation.swarm.conditions.slow_races import NON_PRIMARY, Race, draw, run_plan
 
@@ -29,7 +29,7 @@ RACES_BY_RULE = {
     ),
     "reconnection": (
         Race(writers=((1, 0), (1, 0.05), (0, 1.5)), value_bytes=300_000, transfer_s=3),
-        ("dynamo.node.extensions.updates.takeover.RECONNECT_S_MAX", 0),
+        ("dynamo.node.updates.takeover.RECONNECT_S_MAX", 0),
     ),
 }
 """For each rule, a race that depends on it and the patch that removes it."""
@@ -54,7 +54,7 @@ def test_race_has_two_winners_only_without_a_takeover_rule(monkeypatch, rule):
         ({}, (TakeoverGuard, "_find_witness", lambda *_: True)),
         (
             {"distant_nodes": (0, 1, 2), "lead_s": 2.0},
-            ("dynamo.node.extensions.updates.takeover.USUAL_ROUND_TRIPS", 0),
+            ("dynamo.node.updates.takeover.USUAL_ROUND_TRIPS", 0),
         ),
     ],
     ids=["suddenly slow", "far from the primaries"],

@@ -13,7 +13,7 @@ from dynamo.core.datatypes.operations import AddInteger, Pop, Update
 from dynamo.core.ids import Key
 from dynamo.errors import DeadlineExceeded, QuorumError
 from dynamo.features.redis.api.databases import DATABASES
-from dynamo.node.extensions.updates.groups import OPERATIONS_MAX
+from dynamo.node.updates.groups import OPERATIONS_MAX
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error, RedisConnection, redis
 from tests.simulation.support.scenario import in_world

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from dynamo.features.regions.node.quorums import KeyWriteQuorum
-from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
+from dynamo.node.space.reclaimer import SpaceReclaimer
 from tests.planted import datatype_bugs, flush_bugs
 from tests.planted.replacing import replaced
 from tests.simulation.swarm.engine.plan import Plan, Round

@@ -9,9 +9,9 @@ from collections import Counter
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
-from dynamo.node.extensions.transactions.attempt import TransactionAttempt
-from dynamo.node.extensions.transactions.requests import StepRunner
-from dynamo.node.extensions.transactions.slots import SlotPool
+from dynamo.node.transactions.attempt import TransactionAttempt
+from dynamo.node.transactions.requests import StepRunner
+from dynamo.node.transactions.slots import SlotPool
 from tests.planted.replacing import replaced
 
 STEPS = {

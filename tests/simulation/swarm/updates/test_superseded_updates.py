@@ -9,7 +9,7 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key
-from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
+from dynamo.node.updates.last_winners import LastConditionalWrites
 from dynamo.rpc.messages.replicas import ForwardPut
 from dynamo.rpc.peers import Peers
 from tests.planted import update_bugs as bugs

@@ -26,7 +26,7 @@ from chaos.workloads.set_add import SetAdd
 from chaos.workloads.workload import PRELOAD, Workload
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
-from dynamo.node.extensions.coverage.scans import PAGE_KEYS
+from dynamo.node.coverage.scans import PAGE_KEYS
 from tests.unit.chaos.little_store import LittleStore, little_store
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=False)

@@ -10,9 +10,9 @@ from dynamo.core.ids import Actor, Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import decode_receipt
 from dynamo.http.render import http_date
-from dynamo.node.extensions.updates.object_requests import ObjectRequests
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.tracing import Trace
+from dynamo.node.updates.object_requests import ObjectRequests
 from tests.support.http_client import PLAIN
 from tests.unit.http.nodes import STARTED_AT_MS, add_members
 

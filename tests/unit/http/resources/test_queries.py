@@ -5,7 +5,7 @@ import pytest
 
 from dynamo.core.encoding.codec import index_entries
 from dynamo.core.queries import rows
-from dynamo.node.extensions.coverage import queries, query_answers
+from dynamo.node.coverage import queries, query_answers
 
 INDEX = "/buckets/b/index"
 

@@ -12,7 +12,7 @@ from dynamo.api.bulk import BulkRequests
 from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import QuorumError
-from dynamo.node.extensions.coverage import queries
+from dynamo.node.coverage import queries
 from tests.support.http_client import serving_client
 from tests.unit.http.authenticated import ADMIN, front_end
 

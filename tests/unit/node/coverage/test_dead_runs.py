@@ -11,8 +11,8 @@ from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import KEYS, encode_term_prefix
 from dynamo.core.values import Value
-from dynamo.node.extensions.coverage import dead_runs
-from dynamo.node.extensions.coverage.dead_runs import DeadRunRecorder
+from dynamo.node.coverage import dead_runs
+from dynamo.node.coverage.dead_runs import DeadRunRecorder
 from dynamo.storage import dead_spans
 from dynamo.storage.candidates import find_candidates
 from dynamo.storage.dead_spans import DeadSpans

@@ -14,8 +14,8 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError, Overloaded
-from dynamo.node.extensions.coverage import key_lister as listings
-from dynamo.node.extensions.coverage.key_lister import LOOK_AHEAD, KeyLister
+from dynamo.node.coverage import key_lister as listings
+from dynamo.node.coverage.key_lister import LOOK_AHEAD, KeyLister
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.work_budget import WorkBudget
 from dynamo.rpc.messages.coverage import ListKeys

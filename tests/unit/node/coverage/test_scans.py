@@ -22,8 +22,8 @@ from dynamo.errors import (
     StaleEpoch,
     StorageError,
 )
-from dynamo.node.extensions.coverage import replica_scans, scans
-from dynamo.node.extensions.coverage.scans import ListingContext, PartitionScan
+from dynamo.node.coverage import replica_scans, scans
+from dynamo.node.coverage.scans import ListingContext, PartitionScan
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.storage.hints.hint_format import hint_storage_key

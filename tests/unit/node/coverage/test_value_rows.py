@@ -8,8 +8,8 @@ from dynamo.core.queries.rows import encode_term_prefix
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Siblings
-from dynamo.node.extensions.coverage import value_rows
-from dynamo.node.extensions.coverage.value_rows import UNUSED_S_MAX, EncodedTermSet, IndexRowsCache
+from dynamo.node.coverage import value_rows
+from dynamo.node.coverage.value_rows import UNUSED_S_MAX, EncodedTermSet, IndexRowsCache
 
 FIELD = b"t_bin"
 STARTS = st.lists(st.sampled_from([b"\0", b"\1", b"\2", b"a"]), max_size=3).map(

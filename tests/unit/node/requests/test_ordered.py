@@ -9,8 +9,8 @@ from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.features.redis.api.databases import DATABASES
-from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.updates import paxos_steps
 from tests.unit.http.nodes import running
 
 

@@ -15,8 +15,8 @@ from dynamo.core.versioning.siblings import EMPTY
 from dynamo.core.versioning.stamps import ballot_of_plain_set, stamp_after
 from dynamo.errors import BallotTooLow, DeadlineExceeded, QuorumError
 from dynamo.features.redis.api.databases import DATABASES
-from dynamo.node.extensions.updates import paxos_steps, updater
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.updates import paxos_steps, updater
 from tests.unit.http.nodes import running
 
 KEY = Key(*DATABASES[0], b"k")

@@ -15,8 +15,8 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
-from dynamo.node.extensions.space import reclaimer
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.space import reclaimer
 from dynamo.storage.disk import lmdb_space
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_space import LmdbSpace

@@ -32,7 +32,7 @@ from dynamo.features.regions.node.services import RegionServices
 from dynamo.node.anti_entropy.comparison import NODES_MAX, partitions_to_bits
 from dynamo.node.calls import await_commit
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.flush.flusher import Flusher
+from dynamo.node.flush.flusher import Flusher
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.tasks import wait_for_event
 from dynamo.node.transfers.window import TrafficLane

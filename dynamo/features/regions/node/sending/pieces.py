@@ -27,8 +27,8 @@ from dynamo.features.regions.node.quorums import too_few_primaries_error, write_
 from dynamo.features.regions.node.receiving import store_states_from_region
 from dynamo.features.regions.node.services import RegionServices
 from dynamo.features.regions.node.tombstone_collection import in_flight_wait_s
+from dynamo.node.chunks.answers import PIN_S_MAX, pin_chunks
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.chunks.answers import PIN_S_MAX, pin_chunks
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.transfers.pieces import PieceTransfer
 from dynamo.node.transfers.window import TrafficLane

@@ -17,7 +17,7 @@ from dynamo.features.regions.node.sending.outbox import Outbox
 from dynamo.features.regions.node.sending.sync_barriers import SyncBarriers
 from dynamo.features.regions.node.services import RegionServices
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.flush.flusher import Flusher
+from dynamo.node.flush.flusher import Flusher
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.tasks import Tasks

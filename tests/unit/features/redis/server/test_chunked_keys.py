@@ -20,10 +20,10 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.api.services import RedisServices
-from dynamo.node.extensions.collections import member_reads
-from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
+from dynamo.node.collections import member_reads
 from dynamo.node.requests.reads.finality import Finality
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.updates.linearizable_reads import LinearizableReads
 from tests.support.http_client import serving, serving_client
 from tests.support.redis_client import front_end
 from tests.unit.commands.running import run

@@ -15,8 +15,8 @@ from dynamo.errors import NotReady, OutcomeUnknown, QuorumError
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.server import plans
 from dynamo.features.redis.server.commands.table import COMMANDS
-from dynamo.node.extensions.transactions import requests
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.transactions import requests
 from tests.conformance.redis.replay import EDGES, differences
 from tests.search import SEARCH, sized
 from tests.support.batches import count_requests_without_tasks

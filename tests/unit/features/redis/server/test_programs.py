@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.chunks import workspace
 from dynamo.features.redis.api import replay
 from dynamo.features.redis.api.databases import DATABASES
-from dynamo.node.extensions.transactions.attempt import TransactionAttempt
+from dynamo.node.transactions.attempt import TransactionAttempt
 from tests.support.redis_client import front_end
 
 TAKE_JOB = """

@@ -12,8 +12,8 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, QuorumError
 from dynamo.features.redis.api.databases import DATABASES
 from dynamo.features.redis.server import plans
-from dynamo.node.extensions.transactions import attempt, queue
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.transactions import attempt, queue
 from tests.support.redis_client import fail_updates, front_end
 
 KEYS_MAX = 50
