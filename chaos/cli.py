@@ -17,7 +17,7 @@ from rich.table import Column, Table
 from chaos.checkers.history.entries import BYTES_MAX
 from chaos.checkers.history.judging import LEVELS, judge_history, verdict_for_level
 from chaos.checkers.history.reading import is_lab_history, read_history
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import write_file
 from chaos.clusters.local.packages import CHART_PACKAGES, missing_packages, require_packages
 from chaos.commands import SEED_MAX, exec_, new, search
@@ -45,7 +45,7 @@ from chaos.report.checked import show_history_verdict
 from dynamo.process.installation import install_command_for_extra
 from dynamo.terminal.repeated_options import RootGroup
 
-EXIT_STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
+EXIT_STATUS: Final = {LabVerdict.PASS: 0, LabVerdict.FAIL: 1, LabVerdict.INVALID: 3}
 """The exit status for each result. Status 2 means a usage error or an error in the lab itself."""
 
 _SOAK_S_MAX: Final = 3600.0
@@ -466,7 +466,7 @@ def _perform(
     raise SystemExit(EXIT_STATUS[asyncio.run(_until_told(batch.run_batch(order, Console())))])
 
 
-async def _until_told(work: Coroutine[None, None, Verdict]) -> Verdict:
+async def _until_told(work: Coroutine[None, None, LabVerdict]) -> LabVerdict:
     """Let SIGTERM cancel `work` like Ctrl-C, so that nodes and proxies are stopped."""
     main = asyncio.current_task()
     assert main is not None

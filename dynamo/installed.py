@@ -8,7 +8,7 @@ from typing import Final
 from dynamo.api.api import ApiFeature
 from dynamo.features.dumps.feature import Dumps
 from dynamo.features.redis.feature import Redis
-from dynamo.features.regions.feature import Regions
+from dynamo.features.regions.feature import RegionsFeature
 from dynamo.features.watches.feature import Watches
 
-FEATURES: Final[tuple[type[ApiFeature], ...]] = (Redis, Watches, Dumps, Regions)
+FEATURES: Final[tuple[type[ApiFeature], ...]] = (Redis, Watches, Dumps, RegionsFeature)

@@ -46,7 +46,7 @@ from dynamo.core.cluster.facts import (
     PROPERTIES,
     TYPE,
     Fact,
-    Revision,
+    RecordRevision,
     decode_fact,
     decode_revision,
 )
@@ -501,12 +501,12 @@ def _clear_type(fact: Fact, level: int) -> list[Fact]:
     return [cleared._replace(version=version)]
 
 
-def _successor(revision: Revision) -> Revision:
+def _successor(revision: RecordRevision) -> RecordRevision:
     """A revision that sorts just after `revision`, and before that of any later change."""
     by = f"{revision.by}-"
     if not is_node_id(by):  # the ID has the maximum length already
         by = "z" * len(revision.by)
-    return Revision(revision.number, NodeId(by))
+    return RecordRevision(revision.number, NodeId(by))
 
 
 def _warn_of_clearing(

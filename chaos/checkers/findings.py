@@ -10,7 +10,7 @@ from typing import Any, get_args
 
 import msgspec
 
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.checkers.recordings.recording import RecoveryOutcome
 
 _JSON_NAMES = {"trial": "take", "trials": "takes", "description": "said", "measurements": "figures"}
@@ -44,18 +44,18 @@ class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     group: str = ""
 
     @property
-    def verdict(self) -> Verdict:
+    def verdict(self) -> LabVerdict:
         """Whether it matches its prediction: INVALID if it was not measured."""
         if self.tolerance is None or self.predicted is None:
-            return Verdict.PASS
+            return LabVerdict.PASS
         if self.measured is None:
-            return Verdict.INVALID
+            return LabVerdict.INVALID
         is_close = abs(self.measured - self.predicted) <= self.tolerance
-        return Verdict.PASS if is_close else Verdict.FAIL
+        return LabVerdict.PASS if is_close else LabVerdict.FAIL
 
     @property
     def is_as_predicted(self) -> bool:
-        return self.verdict is Verdict.PASS
+        return self.verdict is LabVerdict.PASS
 
 
 class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
@@ -114,8 +114,8 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
         return -missing <= self.measured - self.predicted <= self.tolerance
 
     @property
-    def verdict(self) -> Verdict:
-        return Verdict.PASS if self.is_as_predicted else Verdict.FAIL
+    def verdict(self) -> LabVerdict:
+        return LabVerdict.PASS if self.is_as_predicted else LabVerdict.FAIL
 
 
 class StalenessPoint(msgspec.Struct, frozen=True, kw_only=True):
@@ -394,7 +394,7 @@ class ModeLatency(msgspec.Struct, frozen=True):
         return self.reads, self.reads_during_fault, self.writes, self.writes_during_fault
 
 
-class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
+class ReportTable(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     """A table for the report, with a `description` of what its numbers show.
 
     Attributes:
@@ -436,7 +436,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     lanes: tuple[RequestDiagram, ...] = ()
     cap: tuple[CapMapPoint, ...] = ()
     costs: tuple[FaultCost, ...] = ()
-    tables: tuple[Table, ...] = ()
+    tables: tuple[ReportTable, ...] = ()
     cap_whole_fault: tuple[CapMapPoint, ...] = ()
     latency_targets: tuple[LatencyTarget, ...] = ()
     skipped_rules: tuple[RuleOutcome, ...] = ()
@@ -462,7 +462,7 @@ _FIELDS = {
 """The first field of `Findings` that holds each type of finding."""
 
 Finding = msgspec.Struct
-"""One result, such as a `Measurement`, `Table` or `RuleOutcome`, or a whole `Findings`."""
+"""One result, such as a `Measurement`, `ReportTable` or `RuleOutcome`, or a whole `Findings`."""
 
 
 def collect_findings(found: Iterable[Finding], trial: str = "") -> Findings:
@@ -538,7 +538,7 @@ class RunJudgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
     faults: str
     must_hold: str
     predicted: str
-    verdict: Verdict
+    verdict: LabVerdict
     findings: Findings
     seed: int
     command: str

@@ -17,7 +17,7 @@ Numbers = Mapping[str, float | None]
 """Numbers by name. A name ends in its unit, if any: `_s`, `_ms`, `_hz`, `_kb`, `_percent`."""
 
 
-class Verdict(enum.StrEnum):
+class LabVerdict(enum.StrEnum):
     """The result of a rule or of a run."""
 
     PASS = "pass"
@@ -29,10 +29,10 @@ class Verdict(enum.StrEnum):
     """The rule had nothing to examine. This does not affect the result of a run."""
 
 
-def worst_verdict(verdicts: Iterable[Verdict]) -> Verdict:
+def worst_verdict(verdicts: Iterable[LabVerdict]) -> LabVerdict:
     """FAIL if any verdict is FAIL, else INVALID if any is INVALID, else PASS."""
     found = set(verdicts)
-    return next((v for v in (Verdict.FAIL, Verdict.INVALID) if v in found), Verdict.PASS)
+    return next((v for v in (LabVerdict.FAIL, LabVerdict.INVALID) if v in found), LabVerdict.PASS)
 
 
 class Breach(msgspec.Struct, frozen=True, omit_defaults=True, rename={"description": "said"}):
@@ -78,7 +78,7 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
 
     rule: str
     statement: str = ""
-    verdict: Verdict
+    verdict: LabVerdict
     trial: str = ""
     checked: int = 0
     subject: str = ""
@@ -127,11 +127,11 @@ class Rule(NamedTuple):
         reasons = tuple(filter(None, [unknown] if isinstance(unknown, str) else unknown))
         if self.needs_cases and not checked and not reasons:
             reasons = (f"no {self.subject} was available to check",)
-        verdict = Verdict.PASS if checked else Verdict.SKIPPED
+        verdict = LabVerdict.PASS if checked else LabVerdict.SKIPPED
         if found or not holds:
-            verdict = Verdict.FAIL
-        if reasons and not (verdict is Verdict.FAIL and self.is_safety):
-            verdict = Verdict.INVALID
+            verdict = LabVerdict.FAIL
+        if reasons and not (verdict is LabVerdict.FAIL and self.is_safety):
+            verdict = LabVerdict.INVALID
         evidence = dict.fromkeys(index for breach in found for index in breach.operations)
         return RuleOutcome(
             rule=self.name,
@@ -156,12 +156,12 @@ def outcomes_deciding_verdict(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]
     INVALID outcome, therefore, only a safety rule can FAIL.
     """
     outcomes = list(rules)
-    invalid = [outcome for outcome in outcomes if outcome.verdict is Verdict.INVALID]
+    invalid = [outcome for outcome in outcomes if outcome.verdict is LabVerdict.INVALID]
     spoiled = {outcome.trial for outcome in invalid}
     fails = [
         outcome
         for outcome in outcomes
-        if outcome.verdict is Verdict.FAIL
+        if outcome.verdict is LabVerdict.FAIL
         and (
             outcome.is_safety or not (spoiled if outcome.trial == "" else outcome.trial in spoiled)
         )
@@ -169,6 +169,6 @@ def outcomes_deciding_verdict(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]
     return sorted(fails, key=lambda outcome: not outcome.is_safety) or invalid
 
 
-def verdict_of_run(rules: Iterable[RuleOutcome]) -> Verdict:
+def verdict_of_run(rules: Iterable[RuleOutcome]) -> LabVerdict:
     """The verdict of a run, from the outcomes of all its rules."""
     return worst_verdict(outcome.verdict for outcome in outcomes_deciding_verdict(rules))

@@ -9,7 +9,7 @@ from msgspec import Struct, structs
 
 from chaos.checkers.predictions.availability import READ, WRITE, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.faults.active import ActiveFaults
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import unanswered_pairs
@@ -289,7 +289,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         self, node: str, primaries: Sequence[Sequence[str]], mode: ConsistencyMode, action: str
     ) -> int:
         def has_quorum(replicas: Sequence[str]) -> bool:
-            placement = Placement(
+            placement = KeyPlacement(
                 bucket="",
                 key="",
                 primaries=tuple(replicas),

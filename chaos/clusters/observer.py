@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, Self, TypeVar, cast
 
 from chaos.checkers.recordings.recording import (
-    Placement,
+    KeyPlacement,
     ReplicaState,
     StoredSibling,
     qualified_node_name,
@@ -141,14 +141,14 @@ class Observer:
 
     async def locate_objects(
         self, places: Iterable[ObjectKey], *nodes: str
-    ) -> tuple[Placement, ...]:
+    ) -> tuple[KeyPlacement, ...]:
         """Look up each object's primaries and stand-ins on the first node of each region.
 
         Raises:
             ClusterError: a request failed.
         """
 
-        async def of(place: ObjectKey) -> Placement:
+        async def of(place: ObjectKey) -> KeyPlacement:
             bucket_type, bucket, key = place
             primaries: tuple[str, ...] = ()
             stand_ins: tuple[str, ...] = ()
@@ -157,7 +157,7 @@ class Observer:
                 found = await retry_on_error(partial(client.locate, key))
                 primaries += _names(node, found["primaries"])
                 stand_ins += _names(node, found["stand_ins"])
-            return Placement(bucket=bucket, key=key, primaries=primaries, stand_ins=stand_ins)
+            return KeyPlacement(bucket=bucket, key=key, primaries=primaries, stand_ins=stand_ins)
 
         try:
             return tuple(await _few_at_once(places, of))

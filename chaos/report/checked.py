@@ -6,22 +6,22 @@ from rich.console import Console
 from rich.text import Text
 
 from chaos.checkers.history.judging import LEVELS, HistoryRuleOutcomes, verdict_for_level
-from chaos.checkers.history.reading import History
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.history.reading import OperationHistory
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.report.sentences import describe_outcome
 from chaos.report.words import make_printable
 from dynamo.core.reports.wording import pluralize
 
 _SIGNS: Final = {
-    Verdict.PASS: ("✔", "PASS", "green"),
-    Verdict.FAIL: ("✘", "FAIL", "red"),
-    Verdict.INVALID: ("?", "UNDECIDED", "yellow"),
+    LabVerdict.PASS: ("✔", "PASS", "green"),
+    LabVerdict.FAIL: ("✘", "FAIL", "red"),
+    LabVerdict.INVALID: ("?", "UNDECIDED", "yellow"),
 }
-"""`Verdict.INVALID` is shown as UNDECIDED, since the file is valid but inconclusive."""
+"""`LabVerdict.INVALID` is shown as UNDECIDED, since the file is valid but inconclusive."""
 
 
 def show_history_verdict(
-    console: Console, name: str, history: History, judged: HistoryRuleOutcomes, level: str
+    console: Console, name: str, history: OperationHistory, judged: HistoryRuleOutcomes, level: str
 ) -> None:
     """Print the verdict on the history file `name`, for the expected consistency `level`."""
     sign, verdict, colour = _SIGNS[verdict_for_level(judged, level)]
@@ -43,7 +43,7 @@ def show_history_verdict(
         console.print(Text(judged.remark))
 
 
-def _size(history: History) -> str:
+def _size(history: OperationHistory) -> str:
     clients = {operation.client for operation in history.operations}
     keys = {operation.key for operation in history.operations}
     return (

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.findings import RunJudgement
 from chaos.checkers.outcomes import Breach, RuleOutcome, outcomes_deciding_verdict
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Recording, Trial
+from chaos.checkers.recordings.recording import Action, Operation, Recording, RequestOutcome, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support import counters
 from chaos.checkers.support.messages import join_words, key_path
@@ -103,7 +103,7 @@ class _Case:
         self.acked = [
             operation
             for operation in self.history
-            if operation.is_write and operation.outcome is Outcome.OK
+            if operation.is_write and operation.outcome is RequestOutcome.OK
         ]
         self.last = self.named[-1] if self.named and self.breach.at_s is None else None
 
@@ -174,8 +174,8 @@ class _Case:
     def _answer(self, operation: Operation) -> str:
         duration = _duration(operation.returned_s - operation.invoked_s)
         status = f"{operation.status or 'no response'} after {duration}"
-        if operation.outcome is not Outcome.OK:
-            effect = "rejected" if operation.outcome is Outcome.FAIL else "outcome unknown"
+        if operation.outcome is not RequestOutcome.OK:
+            effect = "rejected" if operation.outcome is RequestOutcome.FAIL else "outcome unknown"
             return f"{status}, {effect}: {operation.error}"
         if operation.is_write:
             return f"{status}, acknowledged"

@@ -7,7 +7,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from chaos.checkers.findings import RunJudgement
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.report.sentences import describe_comparison, describe_findings, describe_outcome
 from chaos.report.tables import format_table
 from chaos.report.words import label_of, make_headline, make_printable, unit_of
@@ -22,7 +22,7 @@ def encode_summary(judgement: RunJudgement) -> bytes:
     rules = (*encoded["rules"], *encoded["skipped_rules"])
     for fields, outcome in zip(rules, (*found.rules, *found.skipped_rules), strict=True):
         fields["said"] = describe_outcome(outcome)
-        if outcome.verdict is Verdict.FAIL and not outcome.breaches:  # a number beyond its limit
+        if outcome.verdict is LabVerdict.FAIL and not outcome.breaches:  # a number beyond its limit
             fields["breaches"] = [{"said": fields["said"]}]
         fields["breached"] = len(fields["breaches"])
     for fields, figure in zip(encoded["figures"], found.measurements, strict=True):
@@ -45,7 +45,7 @@ def encode_junit(judgement: RunJudgement) -> bytes:
         name=make_printable(f"chaos {judgement.experiment}"),
         tests=str(len(cases)),
         failures=str(sum(_is_failure(case, judgement) for case in cases)),
-        errors=str(sum(case.verdict is Verdict.INVALID for case in cases)),
+        errors=str(sum(case.verdict is LabVerdict.INVALID for case in cases)),
         skipped=str(sum(_is_skipped(case, judgement) for case in cases)),
         timestamp=make_printable(judgement.started_at),
     )
@@ -75,13 +75,13 @@ def _cases(judgement: RunJudgement) -> Iterator[RuleOutcome]:
 
 
 def _is_skipped(case: RuleOutcome, judgement: RunJudgement) -> bool:
-    if case.verdict is Verdict.SKIPPED:
+    if case.verdict is LabVerdict.SKIPPED:
         return True
-    return judgement.verdict is Verdict.INVALID and case.verdict is Verdict.FAIL
+    return judgement.verdict is LabVerdict.INVALID and case.verdict is LabVerdict.FAIL
 
 
 def _is_failure(case: RuleOutcome, judgement: RunJudgement) -> bool:
-    return case.verdict is Verdict.FAIL and not _is_skipped(case, judgement)
+    return case.verdict is LabVerdict.FAIL and not _is_skipped(case, judgement)
 
 
 def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: RunJudgement) -> None:
@@ -93,9 +93,9 @@ def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: RunJudgement)
     message = make_printable(statement + describe_outcome(case))
     if _is_skipped(case, judgement):
         ElementTree.SubElement(element, "skipped", message=message)
-    elif case.verdict is Verdict.FAIL:
+    elif case.verdict is LabVerdict.FAIL:
         ElementTree.SubElement(element, "failure", message=message)
-    elif case.verdict is Verdict.INVALID:
+    elif case.verdict is LabVerdict.INVALID:
         ElementTree.SubElement(element, "error", message=message)
     else:
         ElementTree.SubElement(element, "system-out").text = message

@@ -4,12 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from chaos.checkers.outcomes import RuleOutcome, Verdict, worst_verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome, worst_verdict
 from chaos.report.sentences import describe_outcome
 from dynamo.core.reports.wording import pluralize
 
-_ORDER: Final = (Verdict.FAIL, Verdict.INVALID, Verdict.PASS)
-_PAST: Final = {Verdict.INVALID: "Inconclusive", Verdict.FAIL: "Violated", Verdict.PASS: "Held"}
+_ORDER: Final = (LabVerdict.FAIL, LabVerdict.INVALID, LabVerdict.PASS)
+_PAST: Final = {
+    LabVerdict.INVALID: "Inconclusive",
+    LabVerdict.FAIL: "Violated",
+    LabVerdict.PASS: "Held",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,7 +24,7 @@ class RuleSummary:
     """
 
     name: str
-    verdict: Verdict
+    verdict: LabVerdict
     description: str
     outcomes: tuple[RuleOutcome, ...]
 

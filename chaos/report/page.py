@@ -13,7 +13,7 @@ from markupsafe import Markup
 from msgspec.structs import astuple
 
 from chaos.checkers.findings import Measurement, RunJudgement
-from chaos.checkers.outcomes import RuleOutcome, Verdict, verdict_of_run
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome, verdict_of_run
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.faults.links import PAST, CutKind
 from chaos.report.cap_table import make_cap_tables
@@ -68,7 +68,7 @@ class _Section:
     """One trial's section of the page."""
 
     trial: Trial
-    verdict: Verdict
+    verdict: LabVerdict
     facts: Mapping[str, str]
     rules: tuple[RuleOutcome, ...]
     figures: tuple[Measurement, ...]

@@ -15,7 +15,7 @@ from matplotlib.axes import Axes
 from matplotlib.colors import LinearSegmentedColormap
 from matplotlib.figure import Figure
 
-from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.recordings.recording import RequestOutcome
 from chaos.report.tables import TextTable
 from chaos.report.words import make_printable
 
@@ -44,10 +44,10 @@ THEMED: Final[dict[str, str]] = {
 }
 """The colours that change with the page's theme, each with the name of its CSS variable."""
 
-OUTCOME_COLOURS: Final[dict[Outcome, str]] = {
-    Outcome.OK: OK,
-    Outcome.INFO: INFO,
-    Outcome.FAIL: FAIL,
+OUTCOME_COLOURS: Final[dict[RequestOutcome, str]] = {
+    RequestOutcome.OK: OK,
+    RequestOutcome.INFO: INFO,
+    RequestOutcome.FAIL: FAIL,
 }
 
 FAULT_COLOURS: Final[dict[str, str]] = {

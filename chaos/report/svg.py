@@ -10,7 +10,7 @@ from typing import Final
 
 from matplotlib.transforms import Bbox
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.report.style import INK, THEMED, WIDTH_IN, Chart, chart_style
 from chaos.report.words import SIMULATED_RUN_NOTE
 
@@ -20,9 +20,12 @@ _PNG_DPI = 130
 _NO_METADATA: Final[dict[str, None]] = dict.fromkeys(("Creator", "Date", "Format", "Type"))
 
 _MARKS: Final = {
-    Verdict.PASS: ("PASS", INK),
-    Verdict.FAIL: ("FAIL: an invariant was violated in this run", "firebrick"),
-    Verdict.INVALID: ("INVALID: this run did not go as planned and is inconclusive", "firebrick"),
+    LabVerdict.PASS: ("PASS", INK),
+    LabVerdict.FAIL: ("FAIL: an invariant was violated in this run", "firebrick"),
+    LabVerdict.INVALID: (
+        "INVALID: this run did not go as planned and is inconclusive",
+        "firebrick",
+    ),
 }
 
 _NAMED = re.compile(r'(\bid="|url\(#|href="#)')
@@ -46,7 +49,9 @@ def render_svg(chart: Chart) -> str:
     return _UNPRINTABLE.sub("·", _themed(_titled(_sized(named, chart), chart)))
 
 
-def render_png(chart: Chart, verdict: Verdict | None = None, *, simulated: bool = False) -> bytes:
+def render_png(
+    chart: Chart, verdict: LabVerdict | None = None, *, simulated: bool = False
+) -> bytes:
     """Render a chart as a standalone PNG, with the run's verdict at the top if one is given."""
     drawn = io.BytesIO()
     with _quietly():
@@ -56,7 +61,7 @@ def render_png(chart: Chart, verdict: Verdict | None = None, *, simulated: bool 
         if simulated:
             note = SIMULATED_RUN_NOTE if width_in >= WIDTH_IN else "Simulated"
             text = f"{text.partition(':')[0]} · {note}"
-        elif verdict is Verdict.PASS:
+        elif verdict is LabVerdict.PASS:
             text += " · Measured on real nodes"
         mark = figure.text(
             0.1,

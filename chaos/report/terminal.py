@@ -12,7 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from chaos.checkers.findings import Availability, Findings, Measurement, RunJudgement
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report import times
 from chaos.report.cap_table import make_cap_tables
@@ -36,10 +36,10 @@ from chaos.report.words import (
 )
 from dynamo.core.reports.wording import pluralize
 
-_COLOURS: Final[dict[Verdict, str]] = {
-    Verdict.PASS: "green",
-    Verdict.FAIL: "red",
-    Verdict.INVALID: "yellow",
+_COLOURS: Final[dict[LabVerdict, str]] = {
+    LabVerdict.PASS: "green",
+    LabVerdict.FAIL: "red",
+    LabVerdict.INVALID: "yellow",
 }
 _BLOCKS = "▁▂▃▄▅▆▇█"
 _BINS_MAX = 48
@@ -59,7 +59,7 @@ def show_judgement(
 ) -> None:
     """Print the result. With `details`, also print every invariant and measurement."""
     footer = None
-    if judgement.is_brief and judgement.verdict is Verdict.PASS and not details:
+    if judgement.is_brief and judgement.verdict is LabVerdict.PASS and not details:
         summary = judgement.summary
         caveat = [Text(judgement.caveat, style="yellow")] if judgement.caveat else []
         latency = make_latency_tables(judgement.findings.latency)
@@ -106,7 +106,7 @@ def show_overview(
     table = _plain_table()
     for judgement in judgements:
         table.add_row(_verdict(judgement))
-        if judgement.verdict is not Verdict.PASS:
+        if judgement.verdict is not LabVerdict.PASS:
             reason = make_headline(judgement)
             table.add_row(Text(f"  {make_printable(reason)}"))
     for name, reason in skipped.items():
@@ -148,7 +148,7 @@ def _body(
     yield _facts({name: text for name, text in story.items() if text})
     examples = find_counterexamples(recording, judgement)
     # In an inconclusive run, a counterexample proves nothing and distracts from the cause.
-    if examples and (details or judgement.verdict is not Verdict.INVALID):
+    if examples and (details or judgement.verdict is not LabVerdict.INVALID):
         example = examples[0]
         yield _heading(f"Counterexample from trial {make_printable(example.trial)}")
         yield _facts({"invariant": example.rule, "violation": example.description, **example.facts})
@@ -212,10 +212,12 @@ def _rules(judgement: RunJudgement, *, details: bool) -> RenderableType:
     table.add_column(no_wrap=True)
     table.add_column(overflow="fold")
     for rule in rules:
-        if rule.verdict is Verdict.PASS and not (details or rule.name in judgement.headline_rules):
+        if rule.verdict is LabVerdict.PASS and not (
+            details or rule.name in judgement.headline_rules
+        ):
             continue
         text = Text(
-            make_printable(rule.name), style="bold" if rule.verdict is not Verdict.PASS else ""
+            make_printable(rule.name), style="bold" if rule.verdict is not LabVerdict.PASS else ""
         )
         sign = Text(SIGNS[rule.verdict], style=_COLOURS[rule.verdict])
         table.add_row(sign, Group(text, *_explain_rule(rule)))
@@ -250,12 +252,12 @@ def _skipped_rule_names(found: Findings) -> set[str]:
 
 def _summary_row(found: Findings) -> tuple[Text, Text]:
     """The sign and the text of the line that stands for all invariants that held."""
-    held = sum(rule.verdict is Verdict.PASS for rule in summarize_rules(found.rules))
+    held = sum(rule.verdict is LabVerdict.PASS for rule in summarize_rules(found.rules))
     skipped = len(_skipped_rule_names(found))
     text = Text(f"{pluralize(held, 'invariant')} held")
     if skipped:
         text.append(f", and {skipped} had nothing to check")
-    sign = Text(SIGNS[Verdict.PASS], style=_COLOURS[Verdict.PASS]) if held else Text(NOTHING)
+    sign = Text(SIGNS[LabVerdict.PASS], style=_COLOURS[LabVerdict.PASS]) if held else Text(NOTHING)
     return sign, text.append(" (--details lists them)", style="dim")
 
 
@@ -322,7 +324,7 @@ def _prediction_cell(cell: Availability) -> Text:
     if cell.predicted is not None:
         text.append(f" ({(100 - cell.predicted) * cell.requests / 100:.0f})", style="dim")
     if not cell.is_as_predicted:
-        text.append(f" {SIGNS[Verdict.FAIL]}", style="red")
+        text.append(f" {SIGNS[LabVerdict.FAIL]}", style="red")
     return text
 
 

@@ -6,7 +6,7 @@ from math import isfinite
 from typing import Final
 
 from chaos.checkers.findings import Measurement, Proportion, RunJudgement
-from chaos.checkers.outcomes import RuleOutcome, Verdict, outcomes_deciding_verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome, outcomes_deciding_verdict
 from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.percentage import Percentage
 
@@ -21,16 +21,20 @@ _UNITS: Final = {"percent": "%", "s": "s", "ms": "ms", "hz": "/s", "kb": "kB"}
 
 SIMULATED_RUN_NOTE: Final = "Simulated: real node code with simulated time, network and disks"
 
-SIGNS: Final[dict[Verdict, str]] = {Verdict.PASS: "✔", Verdict.FAIL: "✘", Verdict.INVALID: "⚠"}
+SIGNS: Final[dict[LabVerdict, str]] = {
+    LabVerdict.PASS: "✔",
+    LabVerdict.FAIL: "✘",
+    LabVerdict.INVALID: "⚠",
+}
 
-MEANINGS: Final[dict[Verdict, str]] = {
-    Verdict.PASS: "All invariants held, and the faults and load ran as planned.",
-    Verdict.FAIL: "An invariant was violated.",
-    Verdict.INVALID: "The faults or load did not run as planned, so this run is inconclusive.",
+MEANINGS: Final[dict[LabVerdict, str]] = {
+    LabVerdict.PASS: "All invariants held, and the faults and load ran as planned.",
+    LabVerdict.FAIL: "An invariant was violated.",
+    LabVerdict.INVALID: "The faults or load did not run as planned, so this run is inconclusive.",
 }
 
 
-def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
+def explain_verdict(verdict: LabVerdict, rules: Iterable[RuleOutcome]) -> str:
     """The sentence beside a verdict. It names the deciding rules, after any cause of INVALID."""
     decisive = [
         outcome for outcome in outcomes_deciding_verdict(rules) if outcome.verdict is verdict
@@ -39,7 +43,7 @@ def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     names = join_words(quoted)
     if not names:
         return MEANINGS[verdict]
-    if verdict is Verdict.FAIL:
+    if verdict is LabVerdict.FAIL:
         return f"Violated: {names}."
     reasons = [reason for outcome in decisive for reason in outcome.unknown]
     cause = f"Inconclusive: {reasons[0].removesuffix('.')}." if reasons else MEANINGS[verdict]

@@ -28,7 +28,7 @@ from chaos.simulation.connection import ConnectionObserver, Endpoint, Host
 from chaos.simulation.interception import Handler, InterceptedFunction, intercept_functions
 from chaos.simulation.patched_stdlib import replace_attribute, simulated_time_and_randomness
 from chaos.simulation.process import Process, process_of_context
-from chaos.simulation.sockets import SimulatedServer, SocketInfo
+from chaos.simulation.sockets import SimulatedServer, SimulatedSocketInfo
 from chaos.simulation.world import World
 from dynamo.client.network.names import ThreadedDnsResolver
 from dynamo.core.ids import Address
@@ -137,7 +137,9 @@ class Application:
         if tap:
             end.tap = tap
             tap.on_opened(end)
-        end.set_extra_info("socket", SocketInfo(end.get_extra_info("sockname"), address, end))
+        end.set_extra_info(
+            "socket", SimulatedSocketInfo(end.get_extra_info("sockname"), address, end)
+        )
         return end, end.get_protocol()
 
     async def create_server(

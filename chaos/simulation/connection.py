@@ -15,10 +15,10 @@ from functools import partial
 from typing import Protocol
 
 from chaos.faults.packet_loss import LossRecovery
-from chaos.simulation.links import PACKET_BYTES, Cut, Link, Stream
+from chaos.simulation.links import PACKET_BYTES, Cut, SimulatedLink, SimulatedStream
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.process import Process
-from chaos.simulation.trace import Trace
+from chaos.simulation.trace import EventTrace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ProtocolFactory
 
@@ -86,7 +86,12 @@ class Pipe:
     """One direction of a connection."""
 
     def __init__(
-        self, loop: VirtualLoop, link: Link, streams: Sequence[Stream], trace: Trace, name: str
+        self,
+        loop: VirtualLoop,
+        link: SimulatedLink,
+        streams: Sequence[SimulatedStream],
+        trace: EventTrace,
+        name: str,
     ) -> None:
         self.receiver: Endpoint
         self.sender: Endpoint
@@ -212,7 +217,7 @@ class Endpoint(asyncio.Transport):
         out: Pipe,
         here: Address,
         there: Address,
-        trace: Trace,
+        trace: EventTrace,
     ) -> None:
         super().__init__({"sockname": tuple(here), "peername": tuple(there)})
         self.process = process
@@ -250,7 +255,7 @@ class Endpoint(asyncio.Transport):
         """The pipe that this end sends through."""
         return self._out
 
-    def sends_through(self, stream: Stream) -> bool:
+    def sends_through(self, stream: SimulatedStream) -> bool:
         """Whether the bytes that this end sends pass through `stream`."""
         return any(stream is own for own in self._out.streams)
 

@@ -48,11 +48,11 @@ class LatencyProfile:
 
 
 @dataclass(slots=True)
-class Stream:
+class SimulatedStream:
     """The requests, or the replies, on the connections that one host opens to another.
 
-    This is the unit that a Toxiproxy toxic affects. In contrast, a `Link` carries all bytes from
-    one host to another, whichever of them opened the connection.
+    This is the unit that a Toxiproxy toxic affects. In contrast, a `SimulatedLink` carries all
+    bytes from one host to another, whichever of them opened the connection.
 
     Attributes:
         cut: how the stream is cut; None if it is open. Only `REFUSE` prevents new connections.
@@ -98,7 +98,7 @@ class BandwidthLimit:
             self._loop.call_later(takes_s, self._next, on_sent, context=Context())
 
 
-class Link:
+class SimulatedLink:
     """One direction between two hosts.
 
     Attributes:

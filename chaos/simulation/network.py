@@ -16,10 +16,16 @@ import random
 from collections.abc import Container, Iterable, Iterator
 
 from chaos.simulation.connection import Endpoint, Host, Pipe
-from chaos.simulation.links import BandwidthLimit, Cut, LatencyProfile, Link, Stream
+from chaos.simulation.links import (
+    BandwidthLimit,
+    Cut,
+    LatencyProfile,
+    SimulatedLink,
+    SimulatedStream,
+)
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.process import Process
-from chaos.simulation.trace import Trace
+from chaos.simulation.trace import EventTrace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory
 
@@ -32,7 +38,7 @@ class Network:
     """All hosts and links of one simulation."""
 
     def __init__(
-        self, loop: VirtualLoop, rng: random.Random, weather: LatencyProfile, trace: Trace
+        self, loop: VirtualLoop, rng: random.Random, weather: LatencyProfile, trace: EventTrace
     ) -> None:
         self.loop = loop
         self.trace = trace
@@ -40,25 +46,25 @@ class Network:
         self._weather = weather
         self._bytes_per_s = math.inf
         self._hosts: dict[str, Host] = {}
-        self._links: dict[tuple[str, str], Link] = {}
-        self._streams: dict[tuple[str, str], tuple[Stream, Stream]] = {}
+        self._links: dict[tuple[str, str], SimulatedLink] = {}
+        self._streams: dict[tuple[str, str], tuple[SimulatedStream, SimulatedStream]] = {}
 
     def host(self, name: str) -> Host:
         """Return the host with this name, creating it if necessary."""
         return self._hosts.setdefault(name, Host(name))
 
-    def link(self, source: str, target: str) -> Link:
+    def link(self, source: str, target: str) -> SimulatedLink:
         """The direction from `source` to `target`."""
         link = self._links.get((source, target))
         if link is None:
-            link = Link(source, target, self._weather, self._rng)
+            link = SimulatedLink(source, target, self._weather, self._rng)
             self._links[source, target] = link
             self._limit(link)
         return link
 
-    def streams(self, dialler: str, listener: str) -> tuple[Stream, Stream]:
+    def streams(self, dialler: str, listener: str) -> tuple[SimulatedStream, SimulatedStream]:
         """The request and reply streams of the connections that `dialler` opens to `listener`."""
-        return self._streams.setdefault((dialler, listener), (Stream(), Stream()))
+        return self._streams.setdefault((dialler, listener), (SimulatedStream(), SimulatedStream()))
 
     def limit_bandwidth(self, bytes_per_s: float) -> None:
         """Limit the bandwidth of every link from now on, including links that are created later."""
@@ -66,13 +72,13 @@ class Network:
         for link in self._links.values():
             self._limit(link)
 
-    def _limit(self, link: Link) -> None:
+    def _limit(self, link: SimulatedLink) -> None:
         if link.bottleneck:
             link.bottleneck.bytes_per_s = self._bytes_per_s
         elif self._bytes_per_s < math.inf:
             link.bottleneck = BandwidthLimit(self.loop, self._bytes_per_s)
 
-    def links_among(self, names: Container[str]) -> list[Link]:
+    def links_among(self, names: Container[str]) -> list[SimulatedLink]:
         """The links between these hosts that have been used or cut."""
         return [link for (a, b), link in self._links.items() if a in names and b in names]
 
@@ -124,7 +130,7 @@ class Network:
                     self.link(other, host).draw_latency_s(), end.on_kernel_reset, error
                 )
 
-    def cut_stream(self, stream: Stream, mode: Cut | None) -> None:
+    def cut_stream(self, stream: SimulatedStream, mode: Cut | None) -> None:
         """Cut a stream, or restore it if `mode` is None.
 
         As with Toxiproxy, ending a `DROP` cut resets the stream's connections.
@@ -147,13 +153,13 @@ class Network:
             if end.get_extra_info("peername")[0] == other:
                 yield end
 
-    def _reopen(self, link: Link) -> None:
+    def _reopen(self, link: SimulatedLink) -> None:
         if link.cut is not None:
             link.cut = None
             link.changed_s = self.loop.time()
         self._release(link)
 
-    def _release(self, link: Link) -> None:
+    def _release(self, link: SimulatedLink) -> None:
         stalled = link.stalled
         link.stalled = []
         for arrive in stalled:
@@ -200,7 +206,7 @@ class Network:
         client.attach_protocol(back_in, factory())
         return client
 
-    async def _pass(self, links: Iterable[Link], target: Host) -> None:
+    async def _pass(self, links: Iterable[SimulatedLink], target: Host) -> None:
         """Simulate the TCP handshake: wait for one packet to `target`, and one back."""
         give_up_s = self.loop.time() + DIAL_S_MAX
         for link in links:

@@ -92,7 +92,7 @@ class SeenRequest:
     is_answered: bool = False
 
 
-class RequestLog:
+class ApplicationRequests:
     """Records the requests that an application sends to the simulated nodes.
 
     Attributes:
@@ -124,7 +124,7 @@ class RequestLog:
 class RequestTap:
     """Reads the requests of one connection."""
 
-    def __init__(self, log: RequestLog, node: str, beside: str) -> None:
+    def __init__(self, log: ApplicationRequests, node: str, beside: str) -> None:
         self._log = log
         self._node = node
         self._beside = beside
@@ -207,7 +207,7 @@ class _Message:
 
 
 class _HttpTap(RequestTap):
-    def __init__(self, log: RequestLog, node: str, beside: str) -> None:
+    def __init__(self, log: ApplicationRequests, node: str, beside: str) -> None:
         super().__init__(log, node, beside)
         self._request = _Message(self._on_request)
         self._requests = httptools.HttpRequestParser(self._request)
@@ -289,7 +289,7 @@ class _HttpTap(RequestTap):
 
 
 class _RedisTap(RequestTap):
-    def __init__(self, log: RequestLog, node: str, beside: str) -> None:
+    def __init__(self, log: ApplicationRequests, node: str, beside: str) -> None:
         super().__init__(log, node, beside)
         self._commands = Parser()
         self._database = b"0"

@@ -9,7 +9,7 @@ from dynamo.rpc.wire import ProtocolFactory
 from dynamo.system.sockets import LINGER_RESET
 
 
-class SocketInfo:
+class SimulatedSocketInfo:
     """The result of `get_extra_info("socket")` in the simulation. It has no file descriptor."""
 
     family = socket.AF_INET
@@ -41,7 +41,7 @@ class SimulatedServer(asyncio.AbstractServer):
     """The `asyncio.Server` of an application that listens on a simulated port."""
 
     def __init__(self, host: Host, address: Address, factory: ProtocolFactory) -> None:
-        self.sockets = [SocketInfo(address)]
+        self.sockets = [SimulatedSocketInfo(address)]
         self._host = host
         self._port = address.port
         self._loop = asyncio.get_running_loop()

@@ -12,7 +12,7 @@ from collections.abc import Callable
 _TIME = struct.Struct("d")  # packing a time is ten times as fast as formatting it
 
 
-class Trace:
+class EventTrace:
     """Events with their virtual times.
 
     Attributes:

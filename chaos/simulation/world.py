@@ -28,7 +28,7 @@ from chaos.simulation.links import LatencyProfile
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.network import Network
 from chaos.simulation.process import Process, ProcessDied
-from chaos.simulation.trace import Trace
+from chaos.simulation.trace import EventTrace
 from dynamo.api.api import Api
 from dynamo.core.cluster.backups import BackupInterval
 from dynamo.core.cluster.facts import Fact
@@ -205,7 +205,9 @@ class World:
         """`beside` is another cluster, whose network and trace this one shares."""
         self.loop = loop
         self.options = options
-        self.trace: Trace = beside.trace if beside else Trace(loop.time, keep_all=options.keep_all)
+        self.trace: EventTrace = (
+            beside.trace if beside else EventTrace(loop.time, keep_all=options.keep_all)
+        )
         names = (NodeId(f"{options.prefix}{i + 1}") for i in range(options.nodes))
         self.machines = {name: Machine(name) for name in names}
         self.region_wire: Callable[[Wire], RegionWire] = PlainRegionWire

@@ -7,7 +7,7 @@ from typing import Final
 
 from chaos.checkers.recordings.commands import STRIDE, RedisCommand
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Outcome
+from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, RequestOutcome
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.clients.redis import Word
 from chaos.workloads.redis_clients import send_command
@@ -62,6 +62,8 @@ class RedisIntegerCommands(Workload):
         )
         shown = await send_command(client, asked, *words.get(verb, (verb.value, key)))
         if shown and verb is RedisCommand.SET_NX:
-            client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, shown=shown)
+            client.history.end(asked, RequestOutcome.FAIL, status=CONDITION_FAILED, shown=shown)
         elif shown is not None:
-            client.history.end(asked, Outcome.OK, shown=None if verb is RedisCommand.SET else shown)
+            client.history.end(
+                asked, RequestOutcome.OK, shown=None if verb is RedisCommand.SET else shown
+            )

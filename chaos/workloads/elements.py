@@ -7,7 +7,7 @@ of Dynamo 4.4. What a write added or removed is derived from the read that it wa
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from chaos.checkers.recordings.recording import Operation, Outcome, ReplicaState
+from chaos.checkers.recordings.recording import Operation, ReplicaState, RequestOutcome
 from chaos.checkers.recordings.values import parse_value_name
 from chaos.checkers.support.percentage import Percentage
 
@@ -126,7 +126,7 @@ def outcome_of_set(operations: Iterable[Operation], values: Iterable[str]) -> Se
         for change in find_element_changes(history)
         for element in change.added
     }
-    acknowledged = {e for e, write in adds.items() if write.outcome is Outcome.OK}
+    acknowledged = {e for e, write in adds.items() if write.outcome is RequestOutcome.OK}
     survivors = decode_elements(values)
     lost = sorted(acknowledged - survivors, key=lambda e: adds[e].index)
     return SetOutcome(
@@ -186,10 +186,10 @@ def cart_outcome(operations: Iterable[Operation], values: Iterable[str]) -> Cart
     removed = set[str]()
     perhaps_removed = set[str]()
     for change in find_element_changes(operations):
-        if change.write.outcome is Outcome.OK:
+        if change.write.outcome is RequestOutcome.OK:
             added |= change.added
             removed |= change.removed
-        if change.write.outcome is not Outcome.FAIL:
+        if change.write.outcome is not RequestOutcome.FAIL:
             perhaps_removed |= change.removed
     there = decode_elements(values)
     return CartOutcome(

@@ -9,7 +9,7 @@ from typing import Final
 from chaos.checkers.recordings import expiry as ttls
 from chaos.checkers.recordings.expiry import EARLY, LATE, SLACK_S, TOUCHED_S, TTL_S, WRITTEN
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.recordings.recording import Action, RequestOutcome
 from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget
 from chaos.workloads.workload import PRELOAD, Workload, assign_writers
 
@@ -90,7 +90,7 @@ class ExpiringValues(_KeyAfterKey):
         new = await client.put(
             target, based_on=old, returning=True, ttl_s=TTL_S, indexed=True, note=WRITTEN
         )
-        if new.outcome is Outcome.FAIL:
+        if new.outcome is RequestOutcome.FAIL:
             return
         lane = client.copy_for_lane(-new.index)
         name = f"{key} expired"
@@ -99,20 +99,20 @@ class ExpiringValues(_KeyAfterKey):
             lane, Action.DELETE, target, written=name, based_on=basis.index, note="expiry"
         )
         if not new.is_ok:  # the value may be stored, and then expires too
-            client.history.end(expiry, Outcome.INFO)
+            client.history.end(expiry, RequestOutcome.INFO)
             return
         await client.get(anywhere(), note=EARLY)
-        outcome = Outcome.FAIL
+        outcome = RequestOutcome.FAIL
         if rng.random() < 0.5:
             outcome = (await client.touch(anywhere(), ttl_s=TOUCHED_S)).outcome
-        if outcome is Outcome.INFO:
-            client.history.end(expiry, Outcome.INFO)
+        if outcome is RequestOutcome.INFO:
+            client.history.end(expiry, RequestOutcome.INFO)
             return
         await asyncio.sleep(TTL_S + SLACK_S)
-        if outcome is Outcome.OK:
+        if outcome is RequestOutcome.OK:
             await client.get(anywhere(), note=EARLY)
             await asyncio.sleep(TOUCHED_S - TTL_S)
-        client.history.end(expiry, Outcome.OK, status=204)
+        client.history.end(expiry, RequestOutcome.OK, status=204)
         await client.get(anywhere(), note=LATE)
         if (now_s := client.history.clock_s()) > self._queried_s + _QUERY_INTERVAL_S:
             self._queried_s = now_s

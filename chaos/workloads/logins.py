@@ -5,7 +5,7 @@ from random import Random
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Outcome
+from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, RequestOutcome
 from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget
 from chaos.workloads.redis_clients import send_command
 from chaos.workloads.workload import Workload
@@ -47,7 +47,9 @@ async def send_to_master(
     if (reply := await send_command(client, asked, *words[action])) is None:
         return False
     if action is Action.DELETE and reply == ("0",):
-        client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, error="session not found")
+        client.history.end(
+            asked, RequestOutcome.FAIL, status=CONDITION_FAILED, error="session not found"
+        )
         return False
-    client.history.end(asked, Outcome.OK, shown=None if asked.is_write else reply)
+    client.history.end(asked, RequestOutcome.OK, shown=None if asked.is_write else reply)
     return True

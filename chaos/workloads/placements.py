@@ -10,14 +10,14 @@ from collections.abc import Collection, Hashable, Iterable, Mapping
 from random import Random
 from typing import Generic, TypeVar
 
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.workloads.workload import Workload
 
 _Item = TypeVar("_Item")
 
 
 def count_primaries_on(
-    nodes: Collection[str], workload: Workload, placements: Mapping[tuple[str, str], Placement]
+    nodes: Collection[str], workload: Workload, placements: Mapping[tuple[str, str], KeyPlacement]
 ) -> dict[str, int]:
     """For each key of a workload, how many of its primaries are among the nodes."""
     return {

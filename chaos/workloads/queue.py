@@ -8,7 +8,7 @@ from random import Random
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.recordings.recording import Action, RequestOutcome
 from chaos.checkers.rules.jobs import QUEUE
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.redis_clients import send_command
@@ -58,5 +58,5 @@ class JobQueue(Workload):
         asked = client.history.invoke(client, action, target, intended_s, written=written)
         words = ("RPUSH", key, job) if is_push else ("BLPOP", key, _BLOCKS_S)
         if (reply := await send_command(client, asked, *words)) is not None:
-            client.history.end(asked, Outcome.OK, shown=None if is_push else reply[1:])
+            client.history.end(asked, RequestOutcome.OK, shown=None if is_push else reply[1:])
         return reply

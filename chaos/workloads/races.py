@@ -12,9 +12,9 @@ from random import Random
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.errors import SettingError
-from chaos.workloads.clients.lab_client import LabClient, Reply
+from chaos.workloads.clients.lab_client import LabClient, LabReply
 from chaos.workloads.workload import Workload
 
 READS_AFTER: Final = 2
@@ -38,14 +38,14 @@ class ReadWriteRaces(Workload):
         self._reader_names = tuple(readers)
         self._readers: tuple[LabClient, ...] = ()
         self._read_at: list[tuple[str, list[str]]] = []
-        self._preloaded: Mapping[str, Reply] = {}
+        self._preloaded: Mapping[str, LabReply] = {}
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         self._readers = tuple(clients[name] for name in self._reader_names)
         writer = next(client for name, client in clients.items() if name not in self._reader_names)
         self._preloaded = await self._preload(dict.fromkeys(self.keys, writer))
 
-    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], KeyPlacement]) -> None:
         """Choose the keys to race for, from the primaries of all keys.
 
         Raises:

@@ -12,7 +12,7 @@ from random import Random
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.elements import decode_elements, encode_elements
 from chaos.workloads.workload import Workload
@@ -32,7 +32,7 @@ class RacingAdds(Workload):
         self._elements = count(1)
         self._key = self.keys[0]
 
-    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], KeyPlacement]) -> None:
         def count_nearby_primaries(key: str) -> int:
             return len(self._away_from.intersection(placements[self.bucket, key].primaries))
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.checkers.recordings.expiry import LEASE_S
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Operation, Outcome
+from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Operation, RequestOutcome
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.clients.redis import CommandError, Word
 from chaos.workloads.workload import Workload
@@ -80,13 +80,13 @@ class RedisUseCases(Workload):
         if (shown := await send_command(client, asked, *command)) is None:
             return
         if is_read or self.name == "counters":
-            client.history.end(asked, Outcome.OK, shown=shown)
+            client.history.end(asked, RequestOutcome.OK, shown=shown)
         elif not shown:
             client.history.end(
-                asked, Outcome.FAIL, status=CONDITION_FAILED, error="lock is already held"
+                asked, RequestOutcome.FAIL, status=CONDITION_FAILED, error="lock is already held"
             )
         else:
-            client.history.end(asked, Outcome.OK)
+            client.history.end(asked, RequestOutcome.OK)
 
 
 async def send_command(client: LabClient, asked: Operation, *words: Word) -> tuple[str, ...] | None:
@@ -98,7 +98,7 @@ async def send_command(client: LabClient, asked: Operation, *words: Word) -> tup
     try:
         reply = await client.redis.ask(asked.node, int(asked.bucket), *words, is_write=is_write)
     except CommandError as error:
-        outcome = Outcome.INFO if is_write and not error.definite else Outcome.FAIL
+        outcome = RequestOutcome.INFO if is_write and not error.definite else RequestOutcome.FAIL
         client.history.end(asked, outcome, error=str(error))
         return None
     return () if reply is None else tuple(map(str, reply if isinstance(reply, list) else [reply]))

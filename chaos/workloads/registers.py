@@ -10,8 +10,8 @@ from random import Random
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Outcome
-from chaos.workloads.clients.lab_client import LabClient, Reply
+from chaos.checkers.recordings.recording import RequestOutcome
+from chaos.workloads.clients.lab_client import LabClient, LabReply
 from chaos.workloads.sizes import draw_filler_bytes
 from chaos.workloads.workload import Workload, assign_writers
 from dynamo.client.buckets import OnReceipt
@@ -42,8 +42,8 @@ class Registers(Workload):
         super().__init__(name, mode, keys=keys)
         self._read_fraction = read_fraction
         self._payload = ""
-        self._preloaded: Mapping[str, Reply] = {}
-        self._last: dict[tuple[str, str], Reply] = {}
+        self._preloaded: Mapping[str, LabReply] = {}
+        self._last: dict[tuple[str, str], LabReply] = {}
         self._unknown = Counter[tuple[str, str]]()
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
@@ -66,7 +66,7 @@ class Registers(Workload):
         *,
         filler_bytes: int = 0,
         on_receipt: OnReceipt | None = None,
-    ) -> Reply:
+    ) -> LabReply:
         """Write a key, replacing the values in this client's last reply for that key."""
         reply = await client.put(
             self.target(key, node),
@@ -80,10 +80,10 @@ class Registers(Workload):
         self._remember(client, key, reply)
         return reply
 
-    def _remember(self, client: LabClient, key: str, reply: Reply) -> None:
+    def _remember(self, client: LabClient, key: str, reply: LabReply) -> None:
         """Keep a reply that has a context, and count writes with an unknown outcome."""
         which = (client.base, key)
-        if reply.outcome is Outcome.INFO:
+        if reply.outcome is RequestOutcome.INFO:
             self._unknown[which] += 1
         if reply.is_ok:
             del self._unknown[which]

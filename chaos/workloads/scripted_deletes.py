@@ -14,7 +14,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.clusters.local.retries import retry_until
 from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import ClusterError
-from chaos.workloads.clients.lab_client import LabClient, Reply
+from chaos.workloads.clients.lab_client import LabClient, LabReply
 from chaos.workloads.workload import Workload
 
 FINAL_READ: Final = "look"
@@ -22,7 +22,7 @@ FINAL_READ: Final = "look"
 
 _LANES: Final = 4
 
-Change = Callable[[LabClient, str], Awaitable[Reply | None]]
+Change = Callable[[LabClient, str], Awaitable[LabReply | None]]
 """An operation on a key. It returns None if there was nothing to do."""
 
 
@@ -61,7 +61,7 @@ class ScriptedDeletes(Workload):
             ClusterError: a key cannot be deleted.
         """
 
-        async def of(lane: LabClient, key: str) -> Reply | None:
+        async def of(lane: LabClient, key: str) -> LabReply | None:
             seen = await self._get(lane, key, rng)
             if not seen.is_ok:
                 return seen
@@ -76,7 +76,7 @@ class ScriptedDeletes(Workload):
             ClusterError: a key cannot be written.
         """
 
-        async def of(lane: LabClient, key: str) -> Reply:
+        async def of(lane: LabClient, key: str) -> LabReply:
             seen = await self._get(lane, key, rng)
             return await self._put(lane, key, rng, based_on=seen) if seen.is_ok else seen
 

@@ -4,8 +4,8 @@ from collections.abc import Collection, Mapping, Sequence
 from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
-from chaos.workloads.clients.lab_client import LabClient, Reply
+from chaos.checkers.recordings.recording import KeyPlacement
+from chaos.workloads.clients.lab_client import LabClient, LabReply
 from chaos.workloads.placements import (
     StratifiedSampler,
     count_primaries_on,
@@ -53,12 +53,12 @@ class PreloadedUpdates(SerialUpdates):
         super().__init__(mode, keys=CANDIDATE_KEYS if minority else keys)
         self._keys_max = keys
         self._minority = frozenset(minority)
-        self._last_replies: dict[str, Reply] = {}
+        self._last_replies: dict[str, LabReply] = {}
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         self._last_replies = await self._preload(assign_writers(self.keys, clients))
 
-    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], KeyPlacement]) -> None:
         wanted = min((self.mode.n - 1) // 2, len(self._minority))
         counts = count_primaries_on(self._minority, self, placements)
         self.keys = tuple(key for key in self.keys if counts[key] == wanted)[: self._keys_max]
@@ -75,7 +75,7 @@ class ProportionalUpdates(PreloadedUpdates):
 
     _sampler: StratifiedSampler[str]
 
-    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], KeyPlacement]) -> None:
         counts = count_primaries_on(self._minority, self, placements)
         selected = select_in_proportion(counts, self._keys_max)
         self.keys = tuple(selected)

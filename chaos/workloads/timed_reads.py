@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.registers import Registers
 
@@ -34,7 +34,7 @@ class TimedReads(Registers):
         writer = next(client for name, client in clients.items() if name not in dict(self._lags_s))
         await super().prepare({writer.name: writer})
 
-    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], KeyPlacement]) -> None:
         """Choose the node that writes each key: its primaries, in turn."""
         self._written_at = {
             key: primaries[number % len(primaries)]

@@ -9,7 +9,7 @@ from random import Random
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.registers import Registers
 from dynamo.core.receipts import QuorumTrace, Receipt
@@ -26,7 +26,7 @@ class TracedRequests(Registers):
         self._primaries: dict[str, tuple[str, ...]] = {}
         self._turns = cycle((key, writes) for writes in (True, False) for key in self.keys)
 
-    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], KeyPlacement]) -> None:
         """Learn the primaries of each key."""
         self._primaries = {key: placements[self.bucket, key].primaries for key in self.keys}
 

@@ -7,7 +7,7 @@ from random import Random
 from typing import Any, Final
 
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Placement
+from chaos.checkers.recordings.recording import Action, KeyPlacement, Operation, RequestOutcome
 from chaos.checkers.recordings.transfers import (
     INDEPENDENT_TRANSFERS,
     TRANSFERS,
@@ -58,7 +58,7 @@ class Transfers(Workload):
         self._numbers = count(1)
         self._pairs: StratifiedSampler[tuple[str, str]] | None = None
 
-    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+    def set_placements(self, placements: Mapping[tuple[str, str], KeyPlacement]) -> None:
         if not self._minority:
             return
         counts = count_primaries_on(self._minority, self, placements)
@@ -110,7 +110,7 @@ class RedisTransfers(Transfers):
         if (values := await send_command(client, asked, "MGET", *self.keys)) is not None:
             numbers = (0 if value == str(None) else int(value) for value in values)
             balances = dict(zip(self.keys, numbers, strict=True))
-            client.history.end(asked, Outcome.OK, shown=format_balances(balances))
+            client.history.end(asked, RequestOutcome.OK, shown=format_balances(balances))
 
     async def _transfer(self, client: LabClient, asked: Operation, transfer: Transfer) -> None:
         _, amount, payer, payee = transfer
@@ -118,10 +118,10 @@ class RedisTransfers(Transfers):
         try:
             await client.redis.transact(asked.node, int(self.bucket), commands)
         except CommandError as error:
-            outcome = Outcome.FAIL if error.definite else Outcome.INFO
+            outcome = RequestOutcome.FAIL if error.definite else RequestOutcome.INFO
             client.history.end(asked, outcome, error=str(error))
         else:
-            client.history.end(asked, Outcome.OK)
+            client.history.end(asked, RequestOutcome.OK)
 
 
 class TransactionalTransfers(Transfers):

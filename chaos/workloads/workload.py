@@ -12,12 +12,12 @@ from random import Random
 from typing import ClassVar, Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.clusters.local.retries import retry_until
 from chaos.clusters.observer import ObjectKey
 from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import ClusterError
-from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, Reply
+from chaos.workloads.clients.lab_client import LabClient, LabReply, LabRequestTarget
 from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import Key, encode_key
 
@@ -78,7 +78,7 @@ class Workload(ABC):
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:  # noqa: B027 - few need it
         """Write the initial data with these clients. Raises `ClusterError` if that fails."""
 
-    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:  # noqa: B027
+    def set_placements(self, placements: Mapping[tuple[str, str], KeyPlacement]) -> None:  # noqa: B027
         """Receive the replicas of each (bucket, key), before `prepare`. It may then drop keys."""
 
     @abstractmethod
@@ -90,7 +90,7 @@ class Workload(ABC):
 
     async def _get(
         self, client: LabClient, key: str, rng: Random, intended_s: float | None = None
-    ) -> Reply:
+    ) -> LabReply:
         return await client.get(self.target(key, client.draw_node(rng)), intended_s=intended_s)
 
     async def _put(
@@ -99,11 +99,11 @@ class Workload(ABC):
         key: str,
         rng: Random,
         *,
-        based_on: Reply | None,
+        based_on: LabReply | None,
         payload: str = "",
         filler_bytes: int = 0,
         intended_s: float | None = None,
-    ) -> Reply:
+    ) -> LabReply:
         return await client.put(
             self.target(key, client.draw_node(rng)),
             based_on=based_on,
@@ -113,12 +113,14 @@ class Workload(ABC):
             intended_s=intended_s,
         )
 
-    async def _delete(self, client: LabClient, key: str, rng: Random, *, based_on: Reply) -> Reply:
+    async def _delete(
+        self, client: LabClient, key: str, rng: Random, *, based_on: LabReply
+    ) -> LabReply:
         return await client.delete(self.target(key, client.draw_node(rng)), based_on=based_on)
 
     async def _preload(
         self, writers: Mapping[str, LabClient], payload: str = "", *, returning: bool = True
-    ) -> dict[str, Reply]:
+    ) -> dict[str, LabReply]:
         """Write each key once with its client, without a context, and return the replies by key.
 
         With `returning`, the replies have contexts for the next writes. A write that timed out may
@@ -129,11 +131,11 @@ class Workload(ABC):
         """
         room = asyncio.Semaphore(_PRELOADS_AT_ONCE)
 
-        async def of(number: int, key: str) -> Reply:
+        async def of(number: int, key: str) -> LabReply:
             client = writers[key]
             attempts = count()
 
-            async def write_through_next_node() -> Reply:
+            async def write_through_next_node() -> LabReply:
                 attempt = next(attempts)
                 target = self.target(key, client.nodes[(number + attempt) % len(client.nodes)])
                 found = await client.get(target, note=PRELOAD) if attempt else None

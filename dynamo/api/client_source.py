@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import cast
 
 from dynamo.api.fairness.waits import RequestWait, is_overwrite_wanted_after_read
-from dynamo.api.fairness.workloads import LARGE, Ticket
+from dynamo.api.fairness.workloads import LARGE, AdmissionTicket
 from dynamo.api.logins import LoginChecker, LoginCredentials
 from dynamo.api.memory.buffers import ClientBuffers, ClientLink, Reservation
 from dynamo.core.ids import Bucket
@@ -71,7 +71,7 @@ class ClientSource:
         self._address: ClientName = ("address", host.removeprefix("::ffff:"))
         self._verified: LoginCredentials | None = None
         self.credentials: LoginCredentials | None = None
-        self.ticket: Ticket | None = None
+        self.ticket: AdmissionTicket | None = None
         self.transport: asyncio.Transport | None = None
         self.descriptor = -1
         self.has_more_input: Callable[[], bool] = _never

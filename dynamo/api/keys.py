@@ -20,7 +20,7 @@ from dynamo.api.fairness.gate import AdmissionGate
 from dynamo.api.fairness.key_windows import KeyWindow
 from dynamo.api.fairness.scheduler import SEAT_S
 from dynamo.api.fairness.waits import RequestWait, wait_of
-from dynamo.api.fairness.workloads import Ticket
+from dynamo.api.fairness.workloads import AdmissionTicket
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.core.quorums.grace import latest_grace_start_s
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
@@ -87,7 +87,7 @@ class MultiKeyRunner:
         is_read: Callable[[int], bool] = lambda _at: False,
         order: PipelineOrder | None = None,
         at_once: int = AT_ONCE_MAX,
-        ticket: Ticket | None = None,
+        ticket: AdmissionTicket | None = None,
         join: Join | None = None,
         is_pipeline: bool = False,
         commands: Sequence[int] | None = None,

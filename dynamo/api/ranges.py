@@ -58,7 +58,7 @@ class RangeRequest(NamedTuple):
     group: bytes | None = None
 
 
-class RangePage(NamedTuple):
+class KeyRangePage(NamedTuple):
     """One page of a range.
 
     Attributes:
@@ -86,7 +86,7 @@ class RangeReader:
         *,
         read_timeout_s: float | None = None,
         admit_keys: Callable[[int], int] = lambda count: count,
-    ) -> RangePage:
+    ) -> KeyRangePage:
         """Read one page. The errors are those of `QueryService.find_rows` and of a bulk read.
 
         Args:
@@ -103,17 +103,17 @@ class RangeReader:
         hint_reads: HintReads = {}
         rows, has_more = await self._find(bucket, query, request, timeout_s, hint_reads)
         if not rows:
-            return RangePage([], None)
+            return KeyRangePage([], None)
         names = [key_name_in_row(query.field, row) for row in rows[: admit_keys(len(rows))]]
         names, hints = await _read_leading_hints(names, hint_reads)
         deadline_s = min(deadline_s, self._clock_s() + (read_timeout_s or timeout_s))
         outcomes = await self._read_leading(bucket, names, hints, request.options, deadline_s)
         found = dict(zip(rows, outcomes, strict=False))
         if not has_more and len(outcomes) == len(rows):
-            return RangePage(_entries(query, found, until=b""), None)
+            return KeyRangePage(_entries(query, found, until=b""), None)
         last_row = rows[len(outcomes) - 1]
         entries = _entries(query, found, query.boundary_after(last_row))
-        return RangePage(entries, query.continuation(last_row))
+        return KeyRangePage(entries, query.continuation(last_row))
 
     async def _find(
         self,

@@ -22,7 +22,7 @@ from dynamo.api.conditions import make_replace_operation
 from dynamo.api.contexts import context_for_key
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.fairness.gate import AdmissionGate
-from dynamo.api.fairness.workloads import SEAT_BYTES, Ticket
+from dynamo.api.fairness.workloads import SEAT_BYTES, AdmissionTicket
 from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.bulk.transactions import ENTRIES_MAX, Action
@@ -301,7 +301,7 @@ async def run_when_admitted(
     transaction: Transaction,
     timeout_s: float,
     gate: AdmissionGate,
-    ticket: Ticket,
+    ticket: AdmissionTicket,
     client: ClientSource | None,
 ) -> Outcomes | None:
     """Run a transaction. With a `client`, it first waits for seats, and fails if the client leaves.

@@ -15,7 +15,7 @@ import httptools
 
 from dynamo.bench.pool import IdleConnectionPool
 from dynamo.bench.requests import BenchRequestEncoder
-from dynamo.bench.schedule import PlannedRequest, RequestSchedule, Workload
+from dynamo.bench.schedule import PlannedRequest, RequestMix, RequestSchedule
 from dynamo.bench.tally import BenchResults
 
 _GZIP_MAGIC = b"\x1f\x8b"
@@ -35,7 +35,7 @@ class PhaseState:
     """
 
     pace: RequestSchedule
-    work: Workload
+    work: RequestMix
     tally: BenchResults
     keys: list[bytes]
     now_s: Callable[[], float]

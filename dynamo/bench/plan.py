@@ -7,7 +7,7 @@ from urllib.parse import quote, urlsplit
 from dynamo.credentials import Credentials
 
 
-class RequestKind(StrEnum):
+class BenchRequestKind(StrEnum):
     """The kinds of requests."""
 
     READ = "read"

@@ -6,12 +6,12 @@ only a few concatenations.
 
 from random import Random
 
-from dynamo.bench.plan import BenchPlan, HeaderProfile, NodeAddress, RequestKind
+from dynamo.bench.plan import BenchPlan, BenchRequestKind, HeaderProfile, NodeAddress
 
 # The quorum parameters of each operation.
 _PARAMETERS = {
-    RequestKind.READ: ("r", "pr", "node_confirms"),
-    RequestKind.WRITE: ("w", "pw", "dw", "node_confirms"),
+    BenchRequestKind.READ: ("r", "pr", "node_confirms"),
+    BenchRequestKind.WRITE: ("w", "pw", "dw", "node_confirms"),
 }
 
 _LIBRARY_LINES = (
@@ -35,9 +35,9 @@ class BenchRequestEncoder:
             f"Content-Type: application/octet-stream\r\nContent-Length: {len(value)}\r\n\r\n"
         )
         self._read = f"GET {plan.bucket_path}/keys/".encode()
-        self._read_end = f"{_query(plan, RequestKind.READ)}{host}\r\n".encode()
+        self._read_end = f"{_query(plan, BenchRequestKind.READ)}{host}\r\n".encode()
         self._write = f"PUT {plan.bucket_path}/keys/".encode()
-        write_line = f"{_query(plan, RequestKind.WRITE)}{host}"
+        write_line = f"{_query(plan, BenchRequestKind.WRITE)}{host}"
         self._write_end = f"{write_line}{about_value}".encode() + value
         self._context = f"{write_line}X-Riak-Vclock: ".encode()
         self._context_end = f"\r\n{about_value}".encode() + value
@@ -68,6 +68,6 @@ def key_names(count: int) -> list[bytes]:
     return [b"key%08d" % number for number in range(count)]
 
 
-def _query(plan: BenchPlan, operation: RequestKind) -> str:
+def _query(plan: BenchPlan, operation: BenchRequestKind) -> str:
     pairs = [f"{name}={text}" for name, text in plan.quorums if name in _PARAMETERS[operation]]
     return f"?{'&'.join(pairs)}" if pairs else ""

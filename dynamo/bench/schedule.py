@@ -32,7 +32,7 @@ class RequestSchedule(Protocol):
         """
 
 
-class Workload(Protocol):
+class RequestMix(Protocol):
     """Decides what requests do."""
 
     def next(self) -> PlannedRequest | None:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from math import ceil, inf
 from typing import NamedTuple
 
-from dynamo.bench.plan import RequestKind
+from dynamo.bench.plan import BenchRequestKind
 
 _FOLD_AT = 1 << 17  # raw latency samples are merged into a histogram above this count
 _STATUS_MAX = 1000
@@ -143,7 +143,7 @@ class BenchResults:
                     reasons[f"status {status}"] += count
         return ", ".join(f"{reason}: {count}" for reason, count in reasons.most_common())
 
-    def tallies_by_request_kind(self) -> Iterator[tuple[RequestKind, OperationTally]]:
+    def tallies_by_request_kind(self) -> Iterator[tuple[BenchRequestKind, OperationTally]]:
         """Each kind of request with its results."""
-        yield RequestKind.READ, self._operations[False]
-        yield RequestKind.WRITE, self._operations[True]
+        yield BenchRequestKind.READ, self._operations[False]
+        yield BenchRequestKind.WRITE, self._operations[True]

@@ -14,7 +14,7 @@ from dynamo.client.codecs import T, decode_with, encode_with
 from dynamo.client.conditions import condition_headers
 from dynamo.client.errors import ClientError, ConditionFailed, Undecodable
 from dynamo.client.headers import parse_context
-from dynamo.client.loading import Load
+from dynamo.client.loading import PendingLoad
 from dynamo.client.network.endpoint_log import log
 from dynamo.client.options import (
     DeleteOptions,
@@ -63,7 +63,7 @@ class CacheAside(SingleKeyRequests[T]):
         check_options(options, LoadOptions)
         has_loaded = False
 
-        async def read_again_or_load(own: Load) -> Value:
+        async def read_again_or_load(own: PendingLoad) -> Value:
             nonlocal has_loaded
             seen, may_store = await self._lease_or_read(key, options)
             if (cached := self._newest_if_decodable(seen)) is not None:

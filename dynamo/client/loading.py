@@ -18,7 +18,7 @@ from dynamo.errors import DeadlineExceeded
 
 
 @dataclass(slots=True)
-class Load:
+class PendingLoad:
     """A load in progress.
 
     Attributes:
@@ -42,10 +42,10 @@ class SingleFlightLoads:
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         # Keyed by process id too: a forked child inherits entries that nothing in it will finish.
-        self._running: dict[tuple[int, Key], Load] = {}
+        self._running: dict[tuple[int, Key], PendingLoad] = {}
 
     async def join_or_load(
-        self, key: Key, load: Callable[[Load], Awaitable[Value]], wait_s: float
+        self, key: Key, load: Callable[[PendingLoad], Awaitable[Value]], wait_s: float
     ) -> Value:
         """Wait for the load of `key` that is in progress, or run `load` if there is none.
 
@@ -53,7 +53,7 @@ class SingleFlightLoads:
             DeadlineExceeded: another caller's load took longer than `wait_s`.
         """
         load_id = (os.getpid(), key)
-        own = Load()
+        own = PendingLoad()
         own.outcome.set_running_or_notify_cancel()  # so a waiter that gives up cannot cancel it
         is_newer_than_call = False
         while (running := self._running.setdefault(load_id, own)) is not own:
@@ -87,7 +87,7 @@ class SingleFlightLoads:
             if key[:2] == bucket:
                 await self.invalidate(key, wait_s)
 
-    async def _wait(self, running: Load, wait_s: float) -> Value | None:
+    async def _wait(self, running: PendingLoad, wait_s: float) -> Value | None:
         try:
             outcome = await self._connections.wait(running.outcome, wait_s)
         except TimeoutError:

@@ -18,7 +18,7 @@ ACCEPT_STAND_INS: Final = (
 )
 
 
-class ReadResult(Protocol):
+class ClientRead(Protocol):
     """A `Found` or a `Fetched`."""
 
     @property
@@ -27,7 +27,7 @@ class ReadResult(Protocol):
     def reached_primary(self) -> bool: ...
 
 
-_Result = TypeVar("_Result", bound=ReadResult)
+_Result = TypeVar("_Result", bound=ClientRead)
 
 
 def unconfirmed_miss_error() -> QuorumError:
@@ -37,7 +37,7 @@ def unconfirmed_miss_error() -> QuorumError:
     return error
 
 
-def _is_key_missing(result: ReadResult) -> bool:
+def _is_key_missing(result: ClientRead) -> bool:
     return not result.exists
 
 

@@ -14,23 +14,23 @@ from dynamo.core.reports.wording import pluralize
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_check import REMEDY_IN_MANUAL
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
-from dynamo.storage.disk.usage import Content, measure_usage
+from dynamo.storage.disk.usage import DiskContent, measure_usage
 from dynamo.terminal.console import plain_console
 
 _FREED_BY: Final = {
-    Content.VALUES: "deleting or flushing keys; see `dynamo buckets --sizes`",
-    Content.TOMBSTONES: "collection, while all nodes are up; see `dynamo tombstones`",
-    Content.HINTS: "delivery, once their targets are up; see `dynamo hints`",
-    Content.INDEXES: "deleting keys that have index entries or a TTL",
-    Content.HASH_TREES: "deleting keys",
-    Content.METADATA: "nothing; the node manages it",
-    Content.PAGE_OVERHEAD: "`dynamo compact`, in part",
-    Content.FREE_PAGES: "`dynamo compact`; new writes also reuse them",
-    Content.PREALLOCATED: "stopping the node; an idle node keeps at most 17 MB",
-    Content.LOG: "stopping the node; never delete these files",
-    Content.RESERVE: "the node, when its disk is full",
-    Content.OTHER_FILES: "removing your own files, or the text logs of `dynamo up`",
-    Content.FILE_SYSTEM_SAVINGS: "(compression or sparse files)",
+    DiskContent.VALUES: "deleting or flushing keys; see `dynamo buckets --sizes`",
+    DiskContent.TOMBSTONES: "collection, while all nodes are up; see `dynamo tombstones`",
+    DiskContent.HINTS: "delivery, once their targets are up; see `dynamo hints`",
+    DiskContent.INDEXES: "deleting keys that have index entries or a TTL",
+    DiskContent.HASH_TREES: "deleting keys",
+    DiskContent.METADATA: "nothing; the node manages it",
+    DiskContent.PAGE_OVERHEAD: "`dynamo compact`, in part",
+    DiskContent.FREE_PAGES: "`dynamo compact`; new writes also reuse them",
+    DiskContent.PREALLOCATED: "stopping the node; an idle node keeps at most 17 MB",
+    DiskContent.LOG: "stopping the node; never delete these files",
+    DiskContent.RESERVE: "the node, when its disk is full",
+    DiskContent.OTHER_FILES: "removing your own files, or the text logs of `dynamo up`",
+    DiskContent.FILE_SYSTEM_SAVINGS: "(compression or sparse files)",
 }
 
 
@@ -55,13 +55,13 @@ def disk(data_dir: Path, as_json: bool) -> None:
     except OSError as error:
         raise StorageError(f"cannot read {error.filename}: {error.strerror}") from error
     if as_json:
-        sizes = {f"{content}_bytes": usage[content] for content in Content}
+        sizes = {f"{content}_bytes": usage[content] for content in DiskContent}
         print_json({"nodes": len(nodes), **sizes, "total_bytes": usage.total()})
         return
     table = new_table("content", "size", "freed by")
     table.columns[1].justify = "right"
-    for content in Content:
-        if usage[content] or content is not Content.FILE_SYSTEM_SAVINGS:
+    for content in DiskContent:
+        if usage[content] or content is not DiskContent.FILE_SYSTEM_SAVINGS:
             sign = "-" if usage[content] < 0 else ""
             size = sign + decimal(abs(usage[content]))
             table.add_row(content.replace("_", " "), size, _FREED_BY[content])

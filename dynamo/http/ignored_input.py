@@ -173,7 +173,7 @@ _HEADER_ADVICE: Final = {
 }
 
 
-class Findings(NamedTuple):
+class InputFindings(NamedTuple):
     """The result of checking a request's query or headers.
 
     Attributes:
@@ -184,8 +184,8 @@ class Findings(NamedTuple):
     rejection: BadRequest | None = None
 
 
-def _rejected(reason: str) -> Findings:
-    return Findings((), BadRequest(reason))
+def _rejected(reason: str) -> InputFindings:
+    return InputFindings((), BadRequest(reason))
 
 
 class InputChecker:
@@ -245,19 +245,19 @@ class InputChecker:
 
     # -- headers ---------------------------------------------------------------------------------
 
-    def _check_headers(self, headers: Headers) -> Findings:
+    def _check_headers(self, headers: Headers) -> InputFindings:
         names = [name for name in map(str.lower, headers) if _is_checked(name)]
         unused = [name for name in names if _family_of(name) not in self._headers]
         used = {name: headers[name] for name in names if _family_of(name) in self._headers}
         for name in unused:
             if error := self._unsupported_header_error(name, headers):
-                return Findings((), error)
+                return InputFindings((), error)
         if self._parses_body and _COMPRESSION.search(headers.get("Content-Encoding", "")):
             return _rejected(_COMPRESSED_BODY)
         if self._writes and (reason := _why_condition_is_unusable(used)):
             return _rejected(reason)
         ignored = map(_ignored_header, unused[:_WARNED_NAMES_MAX])
-        return Findings((*ignored, *_header_value_warnings(headers, used, self._writes)))
+        return InputFindings((*ignored, *_header_value_warnings(headers, used, self._writes)))
 
     def _unsupported_header_error(self, name: str, headers: Headers) -> BadRequest | None:
         """The error for a header that the route does not use; None if it is harmless."""
@@ -316,7 +316,7 @@ class InputChecker:
 
     # -- query parameters ------------------------------------------------------------------------
 
-    def _check_query(self, query: str) -> Findings:
+    def _check_query(self, query: str) -> InputFindings:
         given = parse_query(query)
         used = {name: value for name, value in given.items() if name in self._parameters}
         unused = [name for name in given if name not in used and (name or given[name])]
@@ -331,7 +331,7 @@ class InputChecker:
         if reason := _why_value_is_unusable(used):
             return _rejected(reason)
         ignored = map(_unused_parameter, unused[:_WARNED_NAMES_MAX])
-        return Findings((*ignored, *_parameter_value_warnings(used)))
+        return InputFindings((*ignored, *_parameter_value_warnings(used)))
 
     def _why_not_ignorable(self, name: str, given: dict[str, str]) -> str:
         """The reason to reject a parameter that the route does not use; empty if it is harmless."""
@@ -380,7 +380,7 @@ checker_for = cache(InputChecker)
 
 
 @lru_cache(maxsize=256)
-def _cached(check: Callable[[str], Findings], query: str) -> Findings:
+def _cached(check: Callable[[str], InputFindings], query: str) -> InputFindings:
     return check(query)
 
 

@@ -8,9 +8,9 @@ import httpx
 import pytest
 from click.testing import CliRunner
 
-from chaos.checkers.recordings.recording import Action, Outcome, load_recording
+from chaos.checkers.recordings.recording import Action, RequestOutcome, load_recording
 from chaos.cli import main as chaos
-from chaos.demo.page.key import KeyRequest, send_key_request
+from chaos.demo.page.key import DemoRequest, send_key_request
 from dynamo import QuorumError
 from dynamo.cli import main as dynamo
 
@@ -119,7 +119,7 @@ class Interfaces:
         return result.exit_code in (0, 4)  # 4: not found
 
     def demo_page(self, action, sloppy_quorum, **quorum):
-        asked = KeyRequest(
+        asked = DemoRequest(
             bucket="b", key=self._key, action=action, node="n1", strict=not sloppy_quorum, **quorum
         )
         return not self._with_client(lambda client: send_key_request(client, asked)).failed
@@ -177,7 +177,7 @@ def test_requests_have_the_same_outcome_in_an_experiment_file(side, tmp_path, mo
     }
     for case, mode in zip(CASES[side], trial.head.modes, strict=True):
         outcomes = {
-            (one.action, one.outcome is Outcome.OK)
+            (one.action, one.outcome is RequestOutcome.OK)
             for one in trial.operations
             if one.mode == mode.name
             and (one.bucket, one.key) in keys

@@ -20,7 +20,7 @@ from chaos.checkers.predictions.availability import (
     reachability_with_cuts,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.clusters.local.waiting import wait_until
 from chaos.demo.page import load
 from chaos.demo.page.clients import BUCKET, choose_keys
@@ -295,7 +295,7 @@ async def test_rejection_rates_match_predictions_during_partition(tab, demo, mon
     # The prediction is for the whole ring. The clients ask for a key of each partition in turn.
     async with demo.cluster.client() as client:
         placements = [
-            Placement(bucket="", key=str(partition), primaries=tuple(nodes[:3]), stand_ins=())
+            KeyPlacement(bucket="", key=str(partition), primaries=tuple(nodes[:3]), stand_ins=())
             for partition, nodes in enumerate((await client.placement())["replicas"])
         ]
     mode, reaches = (

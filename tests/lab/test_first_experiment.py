@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.checkers.findings import RunJudgement
-from chaos.checkers.recordings.recording import Outcome, load_recording
+from chaos.checkers.recordings.recording import RequestOutcome, load_recording
 from chaos.cli import main
 from chaos.experiments.catalogue.cap import MINORITY_FAILS, CapTradeOff
 from chaos.experiments.measurements.impact import measure_impact
@@ -124,7 +124,7 @@ def test_load_has_no_loss_stale_read_or_rejection_without_the_partition(tmp_path
         CapTradeOff, "plan_trials", lambda *_: (replace(plan, faults=(), calm_s=6),)
     )
     [trial] = load_recording(simulate(tmp_path, status=3).parent).trials
-    assert {request.outcome for request in trial.operations} == {Outcome.OK}
+    assert {request.outcome for request in trial.operations} == {RequestOutcome.OK}
     rows = list(measure_impact(trial))
     assert [(row.lost.affected, row.during.stale.affected) for row in rows] == [(0, 0)] * 4
     assert all(row.lost.checked > 40 for row in rows)

@@ -10,7 +10,7 @@ from chaos.experiments.catalogue.leader import LeaderComparison, _fault
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.experiments.trial.deployments.sentinel import RedisWithSentinel
 from chaos.experiments.trial.deployments.startup import run_deployment
-from chaos.workloads.clients.redis import CommandError, RedisClient, RedisServers
+from chaos.workloads.clients.redis import CommandError, LabRedisClient, RedisServers
 from dynamo.core.ids import Address
 
 pytestmark = [pytest.mark.chaos, pytest.mark.trial]
@@ -28,7 +28,7 @@ async def test_sentinel_replaces_isolated_primary_while_local_clients_still_use_
     ) as store:
 
         async def master_of(client):
-            async with aclosing(RedisClient(store.redis_servers(client), 1.0)) as redis:
+            async with aclosing(LabRedisClient(store.redis_servers(client), 1.0)) as redis:
                 return await redis.master()
 
         async def is_replaced():
@@ -52,7 +52,7 @@ async def test_write_with_rejected_wait_has_unknown_outcome():
     async with await asyncio.start_server(demoted, "127.0.0.1", 0) as server:
         addresses = {"n1": Address(*server.sockets[0].getsockname())}
         async with aclosing(
-            RedisClient(RedisServers(addresses=addresses, replicas_min=1), 5)
+            LabRedisClient(RedisServers(addresses=addresses, replicas_min=1), 5)
         ) as redis:
             with pytest.raises(CommandError, match="replica instances") as raised:
                 await redis.ask("n1", 0, "SET", "k", "v", is_write=True)

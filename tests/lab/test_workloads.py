@@ -9,12 +9,12 @@ from random import Random
 import pytest
 
 from chaos.checkers.recordings.modes import BUCKET_TYPES, Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.checkers.recordings.recording import Operation, RequestOutcome
 from chaos.clusters.observer import Observer
 from chaos.experiments.trial.load import LoadGenerator, RequestStream
 from chaos.workloads.blind import BlindWrites
 from chaos.workloads.cart import ShoppingCarts
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.elements import cart_outcome, outcome_of_set
 from chaos.workloads.registers import Registers
@@ -39,7 +39,7 @@ async def test_workloads_succeed_without_loss_on_healthy_cluster(tmp_path: Path)
     )
     cluster = ForkedCluster(tmp_path / "data", nodes=3, base_port=free_base_port(3), shared=shared)
     loop = asyncio.get_running_loop()
-    history = RequestLog(loop.time)
+    history = TrialRequests(loop.time)
     several = [Registers(MODE, keys=20), SetAdd(MODE), ShoppingCarts(MODE, keys=2), Deletes(MODE)]
     locked = SetAdd(LWW, lock=asyncio.Lock(), name="set-add-locked")
     workloads = [*several, locked, BlindWrites(MODE, keys=2)]
@@ -77,7 +77,7 @@ async def test_workloads_succeed_without_loss_on_healthy_cluster(tmp_path: Path)
     lost_by_key = defaultdict[tuple[str, str], list[Operation]](list)
     for operation in history.operations():
         lost_by_key[operation.bucket_and_key].append(operation)
-        assert operation.outcome is Outcome.OK, operation
+        assert operation.outcome is RequestOutcome.OK, operation
     assert set(lost_by_key) <= {(bucket, key) for _, bucket, key in places}
     assert (load.never_sent, history.count_in_flight) == (0, 0)
     final = defaultdict[tuple[str, str], set[str]](set)

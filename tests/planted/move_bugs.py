@@ -5,7 +5,7 @@ import contextlib
 from dynamo.core.cluster import preference_list
 from dynamo.core.cluster.facts import PLACEMENT
 from dynamo.core.cluster.placement import decode_placement
-from dynamo.core.quorums.replica_failures import Failure
+from dynamo.core.quorums.replica_failures import ReplicaFailure
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.paxos import AcceptorState
 from dynamo.errors import StaleEpoch, UnknownEpoch
@@ -91,7 +91,9 @@ def a_refused_write_keeps_its_answers():
 
 
 def a_stand_in_replaces_a_refusal():
-    return replaced(writes, "_FAILURE_BY_ERROR", lambda right: right | {StaleEpoch: Failure.OTHER})
+    return replaced(
+        writes, "_FAILURE_BY_ERROR", lambda right: right | {StaleEpoch: ReplicaFailure.OTHER}
+    )
 
 
 def a_vote_needs_no_rollback_check():

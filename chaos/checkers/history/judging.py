@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.history.orders import LinearizabilityResults, check_keys_linearizable
 from chaos.checkers.history.phantom_values import find_phantom_values
-from chaos.checkers.history.reading import History
+from chaos.checkers.history.reading import OperationHistory
 from chaos.checkers.history.reads import SETTLED_S, StaleAndLostResults
 from chaos.checkers.history.session_guarantees import SessionResults
-from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, worst_verdict
+from chaos.checkers.outcomes import LabVerdict, Rule, RuleOutcome, worst_verdict
 from chaos.checkers.rules.sessions import Guarantee
 from chaos.checkers.support.missed_writes import is_answered_read
 from dynamo.core.reports.wording import pluralize
@@ -67,7 +67,7 @@ class HistoryRuleOutcomes(NamedTuple):
     remark: str = ""
 
 
-def judge_history(history: History) -> HistoryRuleOutcomes:
+def judge_history(history: OperationHistory) -> HistoryRuleOutcomes:
     """Check a history against every `HistoryRule`."""
     count = sum(map(is_answered_read, history.operations))
     if not count:
@@ -100,7 +100,7 @@ def judge_history(history: History) -> HistoryRuleOutcomes:
     )
 
 
-def verdict_for_level(judged: HistoryRuleOutcomes, level: str) -> Verdict:
+def verdict_for_level(judged: HistoryRuleOutcomes, level: str) -> LabVerdict:
     """The result for a store that guarantees the given one of `LEVELS`."""
     return worst_verdict(
         outcome.verdict for outcome in judged.rules if outcome.rule in LEVELS[level]

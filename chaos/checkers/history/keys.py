@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from chaos.checkers.history.reading import History
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.history.reading import OperationHistory
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 from chaos.checkers.support.missed_writes import is_answered_read
 from chaos.checkers.support.objects import group_by_key
 
@@ -15,7 +15,7 @@ class KeyHistory(NamedTuple):
 
     Attributes:
         operations: all except writes that certainly failed and the `ambiguous` reads. They include
-            the artificial reads in `History.contexts`.
+            the artificial reads in `OperationHistory.contexts`.
         reads: the successful reads among them that clients actually made.
         ambiguous: reads of a value that was written to the key several times, so that the write
             they observed is unknown.
@@ -26,10 +26,10 @@ class KeyHistory(NamedTuple):
     ambiguous: list[Operation]
 
 
-def split_by_key(history: History) -> Iterator[KeyHistory]:
+def split_by_key(history: OperationHistory) -> Iterator[KeyHistory]:
     """Yield the operations of each key of a history."""
     for own in group_by_key((*history.operations, *history.contexts)).values():
-        effective = [op for op in own if not (op.is_write and op.outcome is Outcome.FAIL)]
+        effective = [op for op in own if not (op.is_write and op.outcome is RequestOutcome.FAIL)]
         writes = Counter(op.written for op in effective if op.action is Action.PUT)
         key = KeyHistory([], [], [])
         for operation in effective:

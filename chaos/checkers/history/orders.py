@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from chaos.checkers.history.reading import History
+from chaos.checkers.history.reading import OperationHistory
 from chaos.checkers.history.wording import quote
 from chaos.checkers.linearizability import history_check
 from chaos.checkers.linearizability.history_check import NotLinearizable, Result, SearchGivenUp
@@ -29,7 +29,9 @@ class LinearizabilityResults:
     undecided: list[str] = field(default_factory=list)
 
 
-def check_keys_linearizable(history: History, suspects: Iterable[Breach]) -> LinearizabilityResults:
+def check_keys_linearizable(
+    history: OperationHistory, suspects: Iterable[Breach]
+) -> LinearizabilityResults:
     """Check each key of a history for linearizability.
 
     `suspects` are violations of other rules, such as stale reads. The operations on their values
@@ -53,13 +55,13 @@ def check_keys_linearizable(history: History, suspects: Iterable[Breach]) -> Lin
     return found
 
 
-def _breach(history: History, key: str, result: NotLinearizable) -> Breach:
+def _breach(history: OperationHistory, key: str, result: NotLinearizable) -> Breach:
     positions = ", ".join(map(history.position, sorted(result.operations)))
     return Breach(f"{quote(key)}: {result.description} ({positions})", result.operations)
 
 
 def _on_these_values(
-    history: History, own: Iterable[Operation], few: Iterable[int]
+    history: OperationHistory, own: Iterable[Operation], few: Iterable[int]
 ) -> list[Operation]:
     """The operations on the values that `few` write or read, and all deletes and empty reads.
 

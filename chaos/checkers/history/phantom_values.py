@@ -2,21 +2,21 @@
 
 from collections.abc import Iterator
 
-from chaos.checkers.history.reading import History
+from chaos.checkers.history.reading import OperationHistory
 from chaos.checkers.history.wording import describe_read, quote
 from chaos.checkers.outcomes import Breach
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 from chaos.checkers.support.missed_writes import is_answered_read
 
 
-def find_phantom_values(history: History) -> Iterator[Breach]:
+def find_phantom_values(history: OperationHistory) -> Iterator[Breach]:
     """Yield a violation for each value that a read returned but no write can have stored."""
     first: dict[tuple[str, str | None], Operation] = {}
     failed: dict[tuple[str, str | None], Operation] = {}
     for operation in history.operations:
         if operation.action is Action.PUT:
             name = (operation.key, operation.written)
-            if operation.outcome is Outcome.FAIL:
+            if operation.outcome is RequestOutcome.FAIL:
                 failed.setdefault(name, operation)
             elif name not in first or operation.invoked_s < first[name].invoked_s:
                 first[name] = operation

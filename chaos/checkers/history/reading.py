@@ -18,7 +18,7 @@ from chaos.checkers.history.entries import JsonEntry, parse_entries
 from chaos.checkers.history.instants import ClockKind, parse_instant
 from chaos.checkers.history.spellings import SpellingNormalizer
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 from chaos.errors import RecordingError
 
 OPERATIONS_MAX: Final = 200_000
@@ -30,7 +30,11 @@ ONE_VALUE: Final = ConsistencyMode(r=1, w=1, n=1, sloppy=False, conflicts=Confli
 """The mode for any store that keeps one value for a key. Only its `conflicts` field matters."""
 
 _ACTIONS: Final = {"read": Action.GET, "write": Action.PUT, "delete": Action.DELETE}
-_OUTCOMES: Final = {"ok": Outcome.OK, "fail": Outcome.FAIL, "unknown": Outcome.INFO}
+_OUTCOMES: Final = {
+    "ok": RequestOutcome.OK,
+    "fail": RequestOutcome.FAIL,
+    "unknown": RequestOutcome.INFO,
+}
 
 _DAY_S: Final = 86_400.0
 
@@ -40,7 +44,7 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class History:
+class OperationHistory:
     """A parsed history of client operations.
 
     Attributes:
@@ -69,7 +73,7 @@ class History:
         return self.positions[index - 1]
 
 
-def read_history(content: bytes) -> History:
+def read_history(content: bytes) -> OperationHistory:
     """Parse the history in a file.
 
     Raises:
@@ -93,7 +97,7 @@ def is_lab_history(content: bytes) -> bool:
 
 @dataclass(slots=True)
 class _Reader:
-    """Builds a `History` from the entries of a file, one at a time.
+    """Builds a `OperationHistory` from the entries of a file, one at a time.
 
     Attributes:
         ids: where each `id` was found.
@@ -110,10 +114,10 @@ class _Reader:
     of_keys: Counter[str] = field(default_factory=Counter)
     clock: tuple[ClockKind, str] | None = None
 
-    def history(self) -> History:
+    def history(self) -> OperationHistory:
         _one_at_a_time(self.operations, self.positions)
         zero_s = _zero_s(self.operations)
-        return History(
+        return OperationHistory(
             operations=tuple(_since(zero_s, self.operations)),
             positions=tuple(self.positions),
             contexts=tuple(_since(zero_s, self.contexts)) if self.keeps_siblings else (),
@@ -139,7 +143,7 @@ class _Reader:
             )
         from_s = self._time(entry, "start")
         until_s = from_s
-        if outcome is not Outcome.INFO or entry.fields.get("end") is not None:
+        if outcome is not RequestOutcome.INFO or entry.fields.get("end") is not None:
             until_s = self._time(entry, "end")
         if until_s < from_s:
             raise _refused(
@@ -161,7 +165,9 @@ class _Reader:
             returned_s=until_s,
             outcome=outcome,
             written=self._written(entry, action, index),
-            shown=self._shown(entry) if (action, outcome) == (Action.GET, Outcome.OK) else None,
+            shown=self._shown(entry)
+            if (action, outcome) == (Action.GET, RequestOutcome.OK)
+            else None,
         )
         self.operations.append(self._based(entry, operation))
         self.positions.append(entry.position)
@@ -221,7 +227,7 @@ class _Reader:
             index=-1 - operation.index,
             client=f"context of {entry.position}",
             action=Action.GET,
-            outcome=Outcome.OK,
+            outcome=RequestOutcome.OK,
             returned_s=operation.invoked_s,
             written=None,
             shown=self._texts(entry, "saw"),

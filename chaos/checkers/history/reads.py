@@ -3,7 +3,7 @@
 from typing import Final
 
 from chaos.checkers.history.keys import KeyHistory, split_by_key
-from chaos.checkers.history.reading import History
+from chaos.checkers.history.reading import OperationHistory
 from chaos.checkers.history.wording import describe_read, describe_write, quote
 from chaos.checkers.outcomes import Breach
 from chaos.checkers.rules.staleness import ReadStaleness, check_reads_for_staleness
@@ -30,7 +30,7 @@ class StaleAndLostResults:
             flight.
     """
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: OperationHistory) -> None:
         self._history = history
         self.ambiguous = 0
         self.after_writes = 0

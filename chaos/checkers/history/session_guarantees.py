@@ -3,10 +3,10 @@
 from collections.abc import Iterable
 
 from chaos.checkers.history.keys import split_by_key
-from chaos.checkers.history.reading import History
+from chaos.checkers.history.reading import OperationHistory
 from chaos.checkers.history.wording import describe_read, describe_write, quote
 from chaos.checkers.outcomes import Breach
-from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.checkers.recordings.recording import Operation, RequestOutcome
 from chaos.checkers.rules.sessions import Guarantee, Violation, find_violations
 
 
@@ -18,7 +18,7 @@ class SessionResults:
         broken: for each guarantee, the reads that violated it.
     """
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: OperationHistory) -> None:
         self._history = history
         self.reads = dict.fromkeys(Guarantee, 0)
         self.broken: dict[Guarantee, list[Breach]] = {guarantee: [] for guarantee in Guarantee}
@@ -32,7 +32,7 @@ class SessionResults:
         """Count the reads whose client had written or read the same key before."""
         since_s: dict[tuple[str, Guarantee], float] = {}
         for operation in sorted(operations, key=lambda operation: operation.returned_s):
-            if operation.index < 0 or operation.outcome is not Outcome.OK:
+            if operation.index < 0 or operation.outcome is not RequestOutcome.OK:
                 continue
             past = Guarantee.READ_YOUR_WRITES if operation.is_write else Guarantee.MONOTONIC_READS
             if not operation.is_write:

@@ -2,19 +2,19 @@
 
 from typing import Final
 
-from chaos.checkers.history.reading import History
+from chaos.checkers.history.reading import OperationHistory
 from chaos.checkers.recordings.recording import Action
 
 _LETTERS_MAX: Final = 24
 
 
-def describe_read(history: History, read: int) -> str:
+def describe_read(history: OperationHistory, read: int) -> str:
     """Describe a read's result, such as `line 6 shows 'x1'`."""
     texts = history.operation(read).shown or ()
     return f"{history.position(read)} returned {' and '.join(map(quote, texts)) or 'nothing'}"
 
 
-def describe_write(history: History, write: int) -> str:
+def describe_write(history: OperationHistory, write: int) -> str:
     """Describe what a write stored, such as `'x2' (line 3)`."""
     operation = history.operation(write)
     value = "a deletion" if operation.action is Action.DELETE else quote(operation.written or "")

@@ -37,7 +37,7 @@ class Version(NamedTuple):
 MISSING: Final = Version()
 
 
-class KeyRequest(NamedTuple):
+class ObservedRequest(NamedTuple):
     """One request for the key, and its response.
 
     Attributes:
@@ -67,7 +67,7 @@ class KeyRequest(NamedTuple):
 
 
 def find_unexplained_response(
-    history: Sequence[KeyRequest], *, clock_error_s: float = 0.0, steps_max: int = STEPS_MAX
+    history: Sequence[ObservedRequest], *, clock_error_s: float = 0.0, steps_max: int = STEPS_MAX
 ) -> int | SearchGivenUp | None:
     """The index of the earliest response that no order explains; None if the key is linearizable.
 
@@ -95,14 +95,14 @@ def find_unexplained_response(
     return responses[bisect_left(responses, True, hi=len(responses) - 1, key=is_refuted_by)][1]
 
 
-_State = tuple[Version, KeyRequest | None]
+_State = tuple[Version, ObservedRequest | None]
 """The current version, and the request that set its TTL."""
 
 _GONE: Final[_State] = (MISSING, None)
 
 
-class _Search(OrderSearch[KeyRequest, _State]):
-    def __init__(self, history: Sequence[KeyRequest], clock_error_s: float) -> None:
+class _Search(OrderSearch[ObservedRequest, _State]):
+    def __init__(self, history: Sequence[ObservedRequest], clock_error_s: float) -> None:
         calls = [request for request in history if request.is_answered or request.verb != "get"]
         calls.sort(key=attrgetter("began_s"))
         super().__init__(calls, _GONE, attrgetter("began_s", "ended_s"))
@@ -134,7 +134,7 @@ class _Search(OrderSearch[KeyRequest, _State]):
             moves.append(([], _GONE))
         return moves
 
-    def _states_after(self, request: KeyRequest, state: _State) -> Iterator[_State]:
+    def _states_after(self, request: ObservedRequest, state: _State) -> Iterator[_State]:
         for status, after in _results(request, state):
             if not request.is_answered:
                 if after != state:
@@ -156,7 +156,7 @@ class _Search(OrderSearch[KeyRequest, _State]):
         return Version(version.value, shown.etag or version.etag, shown.context or version.context)
 
 
-def _results(request: KeyRequest, state: _State) -> list[tuple[int, _State]]:
+def _results(request: ObservedRequest, state: _State) -> list[tuple[int, _State]]:
     """Each status that a request may receive in a state, with the resulting state."""
     version = state[0]
     expiring = request if request.ttl_s else None

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.linearizability.order_search import Move, OrderSearch
 from chaos.checkers.linearizability.order_search import SearchResult as SearchResult
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 
 State = tuple[str, ...]
 """A register's content: one value or nothing. A read's result is compared with it directly, so a
@@ -58,10 +58,10 @@ def drop_unread_unknown_writes(calls: Sequence[RegisterCall]) -> list[RegisterCa
 
 
 def _call(operation: Operation) -> RegisterCall | None:
-    is_ok = operation.outcome is Outcome.OK
+    is_ok = operation.outcome is RequestOutcome.OK
     if not operation.is_write:
         state = operation.shown if is_ok else None
-    elif operation.outcome is Outcome.FAIL:
+    elif operation.outcome is RequestOutcome.FAIL:
         state = None
     else:
         state = (operation.written or "",) if operation.action is Action.PUT else NOTHING

@@ -23,7 +23,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Placement, Trial
+from chaos.checkers.recordings.recording import Action, KeyPlacement, Operation, Trial
 from chaos.checkers.support.objects import Place
 from chaos.faults.links import CutKind, Direction, unanswered_pairs
 
@@ -46,7 +46,7 @@ class RequestTarget(NamedTuple):
 
 def predicted_answered_percent(
     asked: Mapping[RequestTarget, float],
-    placements: Iterable[Placement],
+    placements: Iterable[KeyPlacement],
     mode: ConsistencyMode,
     action: str,
     reaches: Reaches,
@@ -70,7 +70,7 @@ def predicted_answered_percent(
 
 
 def can_be_answered(
-    placement: Placement, mode: ConsistencyMode, action: str, node: str, reaches: Reaches
+    placement: KeyPlacement, mode: ConsistencyMode, action: str, node: str, reaches: Reaches
 ) -> bool:
     """Whether a request to `node` for a key with this placement can succeed."""
     if not reaches(node, node):
@@ -93,7 +93,7 @@ def can_be_answered(
 
 
 def _slots(
-    placement: Placement, mode: ConsistencyMode, coordinator: str, reaches: Reaches
+    placement: KeyPlacement, mode: ConsistencyMode, coordinator: str, reaches: Reaches
 ) -> list[str]:
     """The nodes that a coordinator asks: reachable primaries, and stand-ins if it is sloppy."""
     primaries = [node for node in placement.primaries if reaches(coordinator, node)]

@@ -37,7 +37,7 @@ CONDITION_FAILED = 412
 """The HTTP status of a conditional write that was rejected because its condition did not hold."""
 
 
-class Outcome(enum.StrEnum):
+class RequestOutcome(enum.StrEnum):
     """Whether a request took effect, as far as its client can tell."""
 
     OK = "ok"
@@ -117,7 +117,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     intended_s: float
     invoked_s: float
     returned_s: float
-    outcome: Outcome
+    outcome: RequestOutcome
     status: int | None = None
     error: str | None = None
     acks: int | None = None
@@ -156,7 +156,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_answered(self) -> bool:
         """Whether it succeeded, or was correctly rejected because its condition did not hold."""
-        return self.outcome is Outcome.OK or self.status == CONDITION_FAILED
+        return self.outcome is RequestOutcome.OK or self.status == CONDITION_FAILED
 
     @property
     def latency_s(self) -> float:
@@ -299,7 +299,7 @@ class ClusterSample(msgspec.Struct, frozen=True, kw_only=True):
         return [node for node in serving if node not in self.nodes]
 
 
-class Placement(msgspec.Struct, frozen=True, kw_only=True):
+class KeyPlacement(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes that are responsible for one key, according to the ring of the cluster under test.
 
     Attributes:
@@ -391,7 +391,7 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
     sides: Mapping[str, tuple[str, ...]] = {}
     marks: tuple[TrialEvent, ...] = ()
     faults: tuple[RecordedFault, ...] = ()
-    placements: tuple[Placement, ...] = ()
+    placements: tuple[KeyPlacement, ...] = ()
     probes: tuple[SelfTestResult, ...] = ()
     converged_after_s: float | None = None
     convergence_s_max: float = 60.0

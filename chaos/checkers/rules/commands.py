@@ -25,7 +25,7 @@ from chaos.checkers.linearizability.history_check import STEPS_MAX, SearchGivenU
 from chaos.checkers.linearizability.order_search import Move, OrderSearch
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.commands import COMMANDS, INCREMENTS, STRIDE, RedisCommand
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import Place, group_by_key
 
@@ -63,7 +63,7 @@ def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
     sent = [command for own in keys.values() for command in own]
     numbers = {
         "answers": sum(command.is_answered for command in sent),
-        "unknown_outcomes": sum(command.outcome is Outcome.INFO for command in sent),
+        "unknown_outcomes": sum(command.outcome is RequestOutcome.INFO for command in sent),
     }
     breaches = [
         Breach(result.description, place=place, at_s=result.operation.invoked_s)
@@ -120,7 +120,9 @@ class _CommandSearch(OrderSearch[Operation, int]):
         history = sorted(history, key=attrgetter("invoked_s"))
         answered = [command for command in history if command.is_answered]
         unknown = [
-            command for command in history if command.outcome is Outcome.INFO and command.is_write
+            command
+            for command in history
+            if command.outcome is RequestOutcome.INFO and command.is_write
         ]
         super().__init__(answered + unknown, _NOTHING, _span)
         is_deleted = any(command.note == RedisCommand.GETDEL for command in history)

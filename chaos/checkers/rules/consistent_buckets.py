@@ -13,13 +13,19 @@ from typing import Final
 
 from chaos.checkers.linearizability.compare_and_set import (
     MISSING,
-    KeyRequest,
+    ObservedRequest,
     Version,
     find_unexplained_response,
 )
 from chaos.checkers.linearizability.history_check import SearchGivenUp
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import (
+    CONDITION_FAILED,
+    Action,
+    Operation,
+    RequestOutcome,
+    Trial,
+)
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import group_by_key
 
@@ -38,7 +44,9 @@ def check(trial: Trial) -> RuleOutcome:
     unknown = list[str]()
     for place, own in group_by_key(trial.operations).items():
         final = last_reads.get(place, ())
-        history = [op for op in (*own, *final) if op.is_answered or op.outcome is Outcome.INFO]
+        history = [
+            op for op in (*own, *final) if op.is_answered or op.outcome is RequestOutcome.INFO
+        ]
         if any(op.is_answered for op in history):
             checked += 1
         match find_unexplained_response(list(_to_requests(history, contexts))):
@@ -50,15 +58,15 @@ def check(trial: Trial) -> RuleOutcome:
     return RULE.judge(trial, checked, {"answers": answers}, breaches=breaches, unknown=unknown)
 
 
-def _to_requests(history: Sequence[Operation], contexts: _Contexts) -> Iterator[KeyRequest]:
+def _to_requests(history: Sequence[Operation], contexts: _Contexts) -> Iterator[ObservedRequest]:
     numbers = defaultdict[str | None, int](count(1).__next__)
     for op in history:
         shown = " ".join(op.shown or ())  # several values match no write
         if op.is_write:
-            status = 204 if op.outcome is Outcome.OK else CONDITION_FAILED
+            status = 204 if op.outcome is RequestOutcome.OK else CONDITION_FAILED
         else:
             status = 200 if shown else 404
-        yield KeyRequest(
+        yield ObservedRequest(
             verb=op.action,
             began_s=op.invoked_s,
             ended_s=op.returned_s if op.is_answered else math.inf,
@@ -71,7 +79,9 @@ def _to_requests(history: Sequence[Operation], contexts: _Contexts) -> Iterator[
 
 def _describe_breach(wrong: Operation, own: Sequence[Operation], contexts: _Contexts) -> Breach:
     """Describe an unexplained response, and the last write that was acknowledged before it."""
-    writes = [op for op in own if op.is_write and op.outcome is Outcome.OK and op is not wrong]
+    writes = [
+        op for op in own if op.is_write and op.outcome is RequestOutcome.OK and op is not wrong
+    ]
     earlier = [op for op in writes if op.returned_s <= wrong.returned_s]
     evidence = [*sorted(earlier, key=attrgetter("returned_s"))[-1:], wrong]
     story = ", and then ".join(f"{op.label} {_describe_result(op, contexts)}" for op in evidence)

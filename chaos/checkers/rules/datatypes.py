@@ -9,7 +9,7 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import describe_unread_keys, possibly_applied_writes
 
@@ -22,7 +22,7 @@ def check(trial: Trial) -> RuleOutcome:
     """Check each node's final read of each counter and set against the updates that were sent."""
     kinds = {mode.name: mode.conflicts for mode in trial.head.modes}
     updates = possibly_applied_writes(trial)
-    reads = [read for read in trial.last_reads if read.outcome is Outcome.OK]
+    reads = [read for read in trial.last_reads if read.outcome is RequestOutcome.OK]
     breaches = [
         breach
         for read in reads
@@ -31,7 +31,9 @@ def check(trial: Trial) -> RuleOutcome:
         )
     ]
     acknowledged = sum(
-        update.outcome is Outcome.OK for key_updates in updates.values() for update in key_updates
+        update.outcome is RequestOutcome.OK
+        for key_updates in updates.values()
+        for update in key_updates
     )
     numbers = {"acknowledged_updates": acknowledged}
     unknown = describe_unread_keys(trial, updates)
@@ -40,7 +42,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 def _of_counter(read: Operation, updates: Sequence[Operation]) -> Iterator[Breach]:
     shown = sum(map(int, read.shown or ()))
-    acknowledged = sum(update.outcome is Outcome.OK for update in updates)
+    acknowledged = sum(update.outcome is RequestOutcome.OK for update in updates)
     if not acknowledged <= shown <= len(updates):
         yield Breach(
             f"{key_path(read.bucket_and_key)} is {shown} at {read.node}, after {acknowledged}"
@@ -52,7 +54,7 @@ def _of_counter(read: Operation, updates: Sequence[Operation]) -> Iterator[Breac
 def _of_set(read: Operation, updates: Sequence[Operation]) -> Iterator[Breach]:
     shown = set(read.shown or ())
     for update in updates:
-        if update.outcome is Outcome.OK and update.written not in shown:
+        if update.outcome is RequestOutcome.OK and update.written not in shown:
             text = f"{key_path(read.bucket_and_key)} at {read.node} is missing {update.label}"
             yield Breach(text, (update.index,), read=read)
     for member in sorted(shown - {update.written for update in updates}):

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome, Trial
 from chaos.checkers.support.objects import Place
 
 RULE: Final = Rule("a rejected write is never visible", "rejected write", is_safety=True)
@@ -23,7 +23,7 @@ def check(trial: Trial) -> RuleOutcome:
     so a rejected delete is detected only if no other delete of its key may have taken effect.
     """
     failed = _failed(trial)
-    writes = sum(o.is_write and o.outcome is Outcome.FAIL for o in trial.operations)
+    writes = sum(o.is_write and o.outcome is RequestOutcome.FAIL for o in trial.operations)
     breaches = [*_acked(trial), *_shown(trial, failed), *_held(trial, failed)]
     return RULE.judge(trial, writes, breaches=breaches)
 
@@ -34,7 +34,7 @@ def _failed(trial: Trial) -> Mapping[tuple[Place, str | None], Operation]:
     effective: set[tuple[Place, str | None]] = set()
     for write in (operation for operation in trial.operations if operation.is_write):
         name = (write.bucket_and_key, None if write.action is Action.DELETE else write.written)
-        if write.outcome is Outcome.FAIL:
+        if write.outcome is RequestOutcome.FAIL:
             failed.setdefault(name, write)
         else:
             effective.add(name)
@@ -43,7 +43,7 @@ def _failed(trial: Trial) -> Mapping[tuple[Place, str | None], Operation]:
 
 def _acked(trial: Trial) -> Iterator[Breach]:
     for operation in trial.operations:
-        if operation.is_write and operation.outcome is Outcome.FAIL and operation.acks:
+        if operation.is_write and operation.outcome is RequestOutcome.FAIL and operation.acks:
             text = f"{operation.label} was rejected, but {operation.acks} replicas stored it"
             yield Breach(text, (operation.index,))
 

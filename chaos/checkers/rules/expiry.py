@@ -9,7 +9,7 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings import expiry
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import Place, describe_unread_keys, group_by_key
 from chaos.checkers.support.spans import requests_before_disk_loss
@@ -31,7 +31,9 @@ def check_ttls(trial: Trial) -> RuleOutcome:
     A rejected touch must not extend the TTL, so the workload then reads after the original expiry.
     """
     answered = [
-        op for op in requests_before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK
+        op
+        for op in requests_before_disk_loss(trial, trial.operations)
+        if op.outcome is RequestOutcome.OK
     ]
     alive_s: dict[Place, float] = {}
     early = []
@@ -52,7 +54,9 @@ def check_ttls(trial: Trial) -> RuleOutcome:
 def check_longest_ttl_wins(trial: Trial) -> RuleOutcome:
     """Check that a short TTL does not expire a counter that concurrently got a long one."""
     done = [
-        op for op in requests_before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK
+        op
+        for op in requests_before_disk_loss(trial, trial.operations)
+        if op.outcome is RequestOutcome.OK
     ]
     unseen = {
         op.bucket_and_key for op in done if op.note == expiry.SHORT and _sum(op) < expiry.LONG_ADDS
@@ -63,7 +67,9 @@ def check_longest_ttl_wins(trial: Trial) -> RuleOutcome:
         if op.note == expiry.LONG and op.bucket_and_key in unseen
     }
     reads = [
-        op for op in trial.last_reads if op.bucket_and_key in extended and op.outcome is Outcome.OK
+        op
+        for op in trial.last_reads
+        if op.bucket_and_key in extended and op.outcome is RequestOutcome.OK
     ]
     breaches = []
     for read in reads:
@@ -86,7 +92,7 @@ def check_leases(trial: Trial) -> RuleOutcome:
     won = [
         op
         for op in requests_before_disk_loss(trial, trial.operations)
-        if op.workload == "leases" and op.outcome is Outcome.OK
+        if op.workload == "leases" and op.outcome is RequestOutcome.OK
     ]
     crowds = [breach for winners in group_by_key(won).values() for breach in _crowds(winners)]
     crowds.sort(key=lambda breach: len(breach.operations))

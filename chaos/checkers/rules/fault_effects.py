@@ -23,8 +23,8 @@ from chaos.checkers.recordings.recording import (
     Action,
     ClusterSample,
     Operation,
-    Outcome,
     RecordedFault,
+    RequestOutcome,
     StoreKind,
     Trial,
     region_of,
@@ -477,7 +477,7 @@ def _stamps(trial: Trial) -> Iterator[_Stamp]:
         operation
         for operation in trial.operations
         if operation.action is Action.PUT
-        and operation.outcome is Outcome.OK
+        and operation.outcome is RequestOutcome.OK
         and (operation.bucket_and_key, operation.written) in held
     ]
     plain = [operation for operation in stamped if operation.mode in siblings]

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome, Trial
 from chaos.checkers.recordings.values import parse_value_name
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import Place
@@ -27,7 +27,7 @@ class _Written:
         self.put_s: dict[tuple[Place, str], float] = {}
         self.deleted_s: dict[Place, float] = {}
         for operation in trial.operations:
-            if not operation.is_write or operation.outcome is Outcome.FAIL:
+            if not operation.is_write or operation.outcome is RequestOutcome.FAIL:
                 continue
             if operation.action is Action.DELETE:
                 first_s = self.deleted_s.get(operation.bucket_and_key, operation.invoked_s)

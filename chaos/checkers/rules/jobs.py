@@ -5,7 +5,7 @@ from typing import Final
 
 from chaos.checkers.findings import JobCounts
 from chaos.checkers.outcomes import Rule, RuleOutcome
-from chaos.checkers.recordings.recording import Action, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, RequestOutcome, Trial
 
 QUEUE: Final = "queue"
 """The name of the workload."""
@@ -26,7 +26,7 @@ def count_jobs(trial: Trial) -> JobCounts | None:
     pushed = [
         operation.written
         for operation in own
-        if (operation.action, operation.outcome) == (Action.PUT, Outcome.OK)
+        if (operation.action, operation.outcome) == (Action.PUT, RequestOutcome.OK)
     ]
     pops = [operation for operation in own if operation.action is Action.DELETE]
     runs = Counter(job for pop in pops for job in pop.shown or ())
@@ -34,7 +34,7 @@ def count_jobs(trial: Trial) -> JobCounts | None:
         pushed=len(pushed),
         lost=sum(job not in runs for job in pushed),
         run_twice=sum(times > 1 for times in runs.values()),
-        unknown_pops=sum(pop.outcome is Outcome.INFO for pop in pops),
+        unknown_pops=sum(pop.outcome is RequestOutcome.INFO for pop in pops),
         is_drained=own[-1].shown == (),
     )
 

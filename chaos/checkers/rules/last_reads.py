@@ -4,7 +4,7 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import (
     FinalState,
@@ -27,7 +27,7 @@ def check(trial: Trial) -> RuleOutcome:
         for place, placement in placements_by_key(trial).items()
     }
     settled = [read for read in trial.last_reads if endings[read.bucket_and_key].has_converged]
-    judged = [read for read in settled if read.outcome is Outcome.OK]
+    judged = [read for read in settled if read.outcome is RequestOutcome.OK]
     answered = {(read.bucket_and_key, read.node) for read in judged}
     silent = [read for read in settled if (read.bucket_and_key, read.node) not in answered]
     breaches = [

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
-from chaos.checkers.recordings.recording import Action, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, RequestOutcome, Trial
 from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import (
@@ -68,14 +68,14 @@ def find_lost_updates(trial: Trial) -> LostUpdates:
     )
 
 
-class Anomalies(NamedTuple):
+class LastWriteWinsAnomalies(NamedTuple):
     """The indexes of the requests to last-write-wins buckets that had a wrong result."""
 
     stale_reads: set[int]
     lost_updates: set[int]
 
 
-def find_anomalies(trial: Trial) -> Anomalies:
+def find_anomalies(trial: Trial) -> LastWriteWinsAnomalies:
     """Find the stale reads and lost updates in a trial's last-write-wins buckets.
 
     A chain of lost updates counts once, at its last write. Otherwise, a single false "not found"
@@ -86,7 +86,7 @@ def find_anomalies(trial: Trial) -> Anomalies:
     lost = {index for indexes in find_lost_updates(trial).lost_by_key.values() for index in indexes}
     modes = {mode.name for mode in trial.head.modes if mode.conflicts is Conflicts.LWW}
     reads = check_reads_for_staleness(trial.operations, trial.head.modes)
-    return Anomalies(
+    return LastWriteWinsAnomalies(
         {read.operation for read in reads if read.is_stale and read.mode in modes},
         {op.index for op in trial.operations if op.index in lost and op.written not in built_on},
     )
@@ -116,7 +116,7 @@ def _lost(record: KeyRecord) -> Iterator[int]:
 
 def _breaches(record: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
     for operation in record.operations:
-        if operation.outcome is Outcome.OK and len(operation.shown or ()) > 1:
+        if operation.outcome is RequestOutcome.OK and len(operation.shown or ()) > 1:
             text = f"{operation.label} returned {len(operation.shown or ())} values"
             yield Breach(text, (operation.index,))
     latest = record.final.latest_values

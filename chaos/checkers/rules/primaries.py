@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.recording import Operation, Outcome, RecordedFault, Trial
+from chaos.checkers.recordings.recording import Operation, RecordedFault, RequestOutcome, Trial
 from chaos.faults.links import CutKind, Direction, unanswered_pairs
 
 RULE: Final = Rule("only primaries count towards PR and PW", "request")
@@ -39,7 +39,7 @@ def check(trial: Trial) -> RuleOutcome:
         checked += 1
         if reached < needed:
             beyond_reach += 1
-        if reached < needed and request.outcome is Outcome.OK:
+        if reached < needed and request.outcome is RequestOutcome.OK:
             text = (
                 f"{request.label} succeeded with {what}={needed}, although {request.node} could"
                 f" reach only {reached} of its primaries"

@@ -7,7 +7,7 @@ table shows how a choice of R and W affects readers.
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Table
+from chaos.checkers.findings import ReportTable
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.sessions import Guarantee, find_violations
 from chaos.checkers.rules.staleness import check_reads_for_staleness, staleness_by_mode
@@ -23,10 +23,10 @@ _DESCRIPTION: Final = (
 )
 
 
-def tabulate_stale_reads(trials: Sequence[Trial]) -> Table | None:
+def tabulate_stale_reads(trials: Sequence[Trial]) -> ReportTable | None:
     """A table of stale reads, with a row for each trial and mode; None if nothing was read."""
     rows = [row for trial in trials for row in _rows(trial)]
-    return Table(TITLE, _DESCRIPTION, rows) if rows else None
+    return ReportTable(TITLE, _DESCRIPTION, rows) if rows else None
 
 
 def _rows(trial: Trial) -> Iterator[dict[str, object]]:

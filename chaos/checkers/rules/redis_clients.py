@@ -10,7 +10,7 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.commands import COMMANDS
 from chaos.checkers.recordings.modes import Conflicts
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.rules.jobs import QUEUE
 from chaos.checkers.support import objects
 from chaos.checkers.support.messages import key_path
@@ -36,7 +36,7 @@ def check(trial: Trial) -> RuleOutcome:
     reads = [
         operation
         for operation in judged
-        if operation.outcome is Outcome.OK and operation.shown is not None
+        if operation.outcome is RequestOutcome.OK and operation.shown is not None
     ]
     breaches = [
         breach for read in reads for breach in check_read(read, writes.get(read.bucket_and_key, ()))
@@ -46,14 +46,14 @@ def check(trial: Trial) -> RuleOutcome:
         tried = requests_before_disk_loss(
             trial, (operation for operation in key_writes if operation.workload == "locks")
         )
-        winners = [attempt for attempt in tried if attempt.outcome is Outcome.OK]
+        winners = [attempt for attempt in tried if attempt.outcome is RequestOutcome.OK]
         won += len(winners)
         if len(winners) > 1:
             clients = " and ".join(winner.client for winner in winners)
             text = f"{key_path(place)} was acquired by {clients}"
             breaches.append(Breach(text, tuple(winner.index for winner in winners)))
     acknowledged = sum(
-        write.outcome is Outcome.OK for key_writes in writes.values() for write in key_writes
+        write.outcome is RequestOutcome.OK for key_writes in writes.values() for write in key_writes
     )
     numbers = {"acknowledged_writes": acknowledged, "locks_won": won}
     unknown = objects.describe_unread_keys(trial, writes)
@@ -66,7 +66,7 @@ def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]
     done = [
         write
         for write in begun
-        if write.outcome is Outcome.OK and write.returned_s < read.invoked_s
+        if write.outcome is RequestOutcome.OK and write.returned_s < read.invoked_s
     ]
     shown = read.shown or ()
     where = f"{key_path(read.bucket_and_key)} at {read.node}"
@@ -84,6 +84,8 @@ def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]
     if not shown and writes and writes[0].workload == "leases":
         return
     for write in done:  # if `source` has an unknown outcome, it may take effect after these
-        if source is None or (source.outcome is Outcome.OK and source.returned_s < write.invoked_s):
+        if source is None or (
+            source.outcome is RequestOutcome.OK and source.returned_s < write.invoked_s
+        ):
             yield Breach(f"{where} is {shown} after {write.label}", (write.index,), read=read)
             return

@@ -10,7 +10,7 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, key_histories
 
 RULE: Final = Rule(
@@ -61,7 +61,7 @@ def _seen_gone(record: KeyRecord, write: Operation) -> Operation | None:
     """The first operation after which the write was known to be gone."""
     order = record.causality
     for operation in sorted(record.operations, key=lambda operation: operation.returned_s):
-        if operation.outcome is not Outcome.OK:
+        if operation.outcome is not RequestOutcome.OK:
             continue
         if operation.is_write and write.index in order.certain_ancestors(operation.index):
             return operation

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome, Trial
 from chaos.checkers.support import missed_writes
 from chaos.checkers.support.missed_writes import MissedWriteFinder
 from chaos.checkers.support.objects import group_by_key
@@ -173,7 +173,7 @@ class _Past:
 
         If it violated monotonic reads (`went_back`), its value does not become the newest one.
         """
-        if operation.outcome is not Outcome.OK:
+        if operation.outcome is not RequestOutcome.OK:
             return
         for text in operation.shown or ():
             if text in self._writers:

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.recordings.transfers import TRANSFERS, Transfer, parse_balances
 from chaos.checkers.support.spans import requests_before_disk_loss
 
@@ -55,7 +55,11 @@ def check_balances(trial: Trial) -> RuleOutcome:
     postings: dict[tuple[str, str], list[_Posting]] = defaultdict(list)
     outcomes = []
     for request in trial.operations:
-        if request.workload == TRANSFERS and request.written and request.outcome != Outcome.FAIL:
+        if (
+            request.workload == TRANSFERS
+            and request.written
+            and request.outcome != RequestOutcome.FAIL
+        ):
             _, amount, payer, payee = Transfer.parse(request.written)
             postings[request.bucket, payer].append(_Posting(-amount, request))
             postings[request.bucket, payee].append(_Posting(amount, request))
@@ -68,8 +72,8 @@ def check_balances(trial: Trial) -> RuleOutcome:
         for breach in _check_balance(audit, account, balance, postings[audit.bucket, account])
     ]
     numbers = {
-        "acknowledged_transfers": outcomes.count(Outcome.OK),
-        "unknown_transfers": outcomes.count(Outcome.INFO),
+        "acknowledged_transfers": outcomes.count(RequestOutcome.OK),
+        "unknown_transfers": outcomes.count(RequestOutcome.INFO),
     }
     return BALANCES_MATCH_TRANSFERS.judge(trial, len(audits), numbers, breaches=breaches)
 
@@ -78,7 +82,9 @@ def _audits(trial: Trial) -> list[Operation]:
     return [
         request
         for request in requests_before_disk_loss(trial, trial.operations)
-        if request.workload == TRANSFERS and request.outcome is Outcome.OK and not request.is_write
+        if request.workload == TRANSFERS
+        and request.outcome is RequestOutcome.OK
+        and not request.is_write
     ]
 
 
@@ -87,7 +93,7 @@ def _check_balance(
 ) -> Iterator[Breach]:
     least = most = 0
     for amount, request in postings:
-        if request.outcome is Outcome.OK and request.returned_s < audit.invoked_s:
+        if request.outcome is RequestOutcome.OK and request.returned_s < audit.invoked_s:
             least += amount
             most += amount
         elif request.invoked_s <= audit.returned_s:

@@ -3,7 +3,7 @@
 from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome, Trial
 from chaos.checkers.support.objects import describe_unread_keys
 
 RULE: Final = Rule("no session is lost, and no logout is undone", "login", is_safety=True)
@@ -15,14 +15,16 @@ def acknowledged_session_changes(trial: Trial, action: Action) -> list[Operation
         operation
         for operation in trial.operations
         if (operation.workload, operation.action, operation.outcome)
-        == ("logins", action, Outcome.OK)
+        == ("logins", action, RequestOutcome.OK)
     ]
 
 
 def find_lost_logins(trial: Trial) -> list[Operation]:
     """The acknowledged logins that a final read did not find, and that no logout explains."""
     logouts = (operation for operation in trial.operations if operation.action is Action.DELETE)
-    ended = {logout.bucket_and_key for logout in logouts if logout.outcome is not Outcome.FAIL}
+    ended = {
+        logout.bucket_and_key for logout in logouts if logout.outcome is not RequestOutcome.FAIL
+    }
     missing = {read.bucket_and_key for read in trial.last_reads if read.shown == ()} - ended
     return [
         login

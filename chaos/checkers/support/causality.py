@@ -19,7 +19,7 @@ from itertools import accumulate
 from operator import and_, attrgetter, or_
 from typing import Final, NamedTuple
 
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 
 _FOREVER: Final = float("inf")
 
@@ -51,7 +51,7 @@ class Causality:
             if write.action is Action.PUT and write.written is not None:
                 self._writers[write.written].append(write)
         effective = sorted(
-            (write for write in self.writes if write.outcome is not Outcome.FAIL),
+            (write for write in self.writes if write.outcome is not RequestOutcome.FAIL),
             key=attrgetter("invoked_s"),
         )
         self._deletes = [write for write in effective if write.action is Action.DELETE]
@@ -147,7 +147,7 @@ class Causality:
 
     def _alternatives(self, operation: Operation) -> Iterator[list[Operation]]:
         """For each value that an operation showed, the writes that may have stored it."""
-        if operation.outcome is not Outcome.OK:
+        if operation.outcome is not RequestOutcome.OK:
             return
         for text in operation.shown or ():
             writers = self._writers.get(text, ())
@@ -170,7 +170,7 @@ class Causality:
         if write.action is Action.DELETE:
             # A DELETE without a context covers what the server read, at some time before it
             # replied.
-            read_by_s = write.returned_s if write.outcome is Outcome.OK else _FOREVER
+            read_by_s = write.returned_s if write.outcome is RequestOutcome.OK else _FOREVER
             invoked = self._invoked_until[bisect_right(self._invoked_s, read_by_s)]
             return _Known(0, invoked & ~self._bits[write.index])
         return _NOTHING

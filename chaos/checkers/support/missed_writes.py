@@ -18,7 +18,7 @@ from itertools import accumulate
 from typing import ClassVar, Protocol
 
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 from chaos.checkers.support.causality import Causality
 from chaos.checkers.support.objects import Place as Place
 
@@ -51,14 +51,14 @@ def is_answered_read(operation: Operation) -> bool:
     """Whether the operation is a successful read that returned a result."""
     return (
         operation.action is Action.GET
-        and operation.outcome is Outcome.OK
+        and operation.outcome is RequestOutcome.OK
         and operation.shown is not None
     )
 
 
 def acknowledged_writes(operations: Iterable[Operation]) -> list[Operation]:
     """The acknowledged writes, in the order of their acknowledgement."""
-    writes = (op for op in operations if op.is_write and op.outcome is Outcome.OK)
+    writes = (op for op in operations if op.is_write and op.outcome is RequestOutcome.OK)
     return sorted(writes, key=lambda write: write.returned_s)
 
 
@@ -132,7 +132,7 @@ def _known_s(operations: Iterable[Operation]) -> dict[str, float]:
     """For each value, when it was first acknowledged or read."""
     known_s: dict[str, float] = {}
     for operation in operations:
-        if operation.outcome is not Outcome.OK:
+        if operation.outcome is not RequestOutcome.OK:
             continue
         own = () if operation.action is not Action.PUT else (operation.written,)
         for text in (*own, *(operation.shown or ())):
@@ -142,9 +142,9 @@ def _known_s(operations: Iterable[Operation]) -> dict[str, float]:
 
 
 def _is_before(write: Operation, other: Operation) -> bool:
-    return write.outcome is Outcome.OK and write.returned_s < other.invoked_s
+    return write.outcome is RequestOutcome.OK and write.returned_s < other.invoked_s
 
 
 def _is_deletion(operation: Operation) -> bool:
     """Whether the operation is a DELETE that may have taken effect."""
-    return operation.action is Action.DELETE and operation.outcome is not Outcome.FAIL
+    return operation.action is Action.DELETE and operation.outcome is not RequestOutcome.FAIL

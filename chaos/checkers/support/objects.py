@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
+    KeyPlacement,
     Operation,
-    Outcome,
-    Placement,
     ReplicaState,
+    RequestOutcome,
     StoredSibling,
     Trial,
 )
@@ -75,11 +75,11 @@ class KeyRecord:
     @property
     def writes(self) -> tuple[Operation, ...]:
         """The writes that may have had an effect."""
-        return tuple(w for w in self.causality.writes if w.outcome is not Outcome.FAIL)
+        return tuple(w for w in self.causality.writes if w.outcome is not RequestOutcome.FAIL)
 
     @property
     def acknowledged_writes(self) -> tuple[Operation, ...]:
-        return tuple(w for w in self.writes if w.outcome is Outcome.OK)
+        return tuple(w for w in self.writes if w.outcome is RequestOutcome.OK)
 
     @property
     def deletes(self) -> tuple[int, ...]:
@@ -167,13 +167,15 @@ def group_by_key(operations: Iterable[Operation]) -> dict[Place, list[Operation]
 def possibly_applied_writes(trial: Trial) -> dict[Place, list[Operation]]:
     """The writes of each key that may have had an effect."""
     return group_by_key(
-        op for op in trial.operations if op.is_write and op.outcome is not Outcome.FAIL
+        op for op in trial.operations if op.is_write and op.outcome is not RequestOutcome.FAIL
     )
 
 
 def describe_unread_keys(trial: Trial, places: Iterable[Place]) -> list[str]:
     """Describe the keys that cannot be checked, because none of their final reads succeeded."""
-    answered = {read.bucket_and_key for read in trial.last_reads if read.outcome is Outcome.OK}
+    answered = {
+        read.bucket_and_key for read in trial.last_reads if read.outcome is RequestOutcome.OK
+    }
     return [
         f"{key_path(place)} has no successful final read"
         for place in sorted(set(places) - answered)
@@ -181,7 +183,7 @@ def describe_unread_keys(trial: Trial, places: Iterable[Place]) -> list[str]:
 
 
 @cache_by_identity
-def placements_by_key(trial: Trial) -> Mapping[Place, Placement]:
+def placements_by_key(trial: Trial) -> Mapping[Place, KeyPlacement]:
     """The primaries and stand-ins of each key."""
     return {(placement.bucket, placement.key): placement for placement in trial.head.placements}
 
@@ -200,7 +202,7 @@ def states_by_key(trial: Trial) -> Mapping[Place, Sequence[ReplicaState]]:
 
 
 def final_state_of(
-    place: Place, states: Sequence[ReplicaState], placement: Placement | None, n: int
+    place: Place, states: Sequence[ReplicaState], placement: KeyPlacement | None, n: int
 ) -> FinalState:
     """Compare what the `n` primaries of a key held. `placement` is None if it was not recorded."""
     if placement is None:

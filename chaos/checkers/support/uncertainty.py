@@ -19,14 +19,14 @@ CONFIDENCE_PERCENT: Final = 95
 _Z: Final = NormalDist().inv_cdf(0.5 + CONFIDENCE_PERCENT / 200)
 
 
-class Proportion(NamedTuple):
+class PercentageEstimate(NamedTuple):
     """A percentage and its confidence interval."""
 
     percent: float
     interval: tuple[float, float]
 
 
-def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion:
+def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> PercentageEstimate:
     """The percentage of true outcomes among (key, outcome) pairs, with its confidence interval.
 
     With fewer than two keys, the interval is 0 to 100%.
@@ -41,7 +41,7 @@ def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion
     keys = len(totals)
     share = hits.total() / count if count else 0.0
     if keys < 2:
-        return Proportion(Percentage(hits.total(), count), (0.0, 100.0))
+        return PercentageEstimate(Percentage(hits.total(), count), (0.0, 100.0))
     quantile = _student_t_quantile(keys - 1)
     # Keys that were not sampled may behave differently, even if the sample shows no variance.
     # `unseen` is an upper bound for their fraction.
@@ -56,7 +56,7 @@ def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion
         half_step = 0.5 / effective  # continuity correction
         low = min(low, wilson_interval(max(0.0, share - half_step), effective, quantile)[0])
         high = max(high, wilson_interval(min(1.0, share + half_step), effective, quantile)[1])
-    return Proportion(Percentage(hits.total(), count), (100 * low, 100 * high))
+    return PercentageEstimate(Percentage(hits.total(), count), (100 * low, 100 * high))
 
 
 def _student_t_quantile(degrees: int) -> float:

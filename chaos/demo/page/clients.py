@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 from chaos.clusters.real.conflicts import LOAD_BUCKET
 from chaos.demo.consistent_type import CONSISTENT_TYPE
 from chaos.demo.page.key import NOTHING_SEEN, shorten_value
-from chaos.demo.page.score import KeyHistory
+from chaos.demo.page.score import RecentOperations
 from dynamo.client.buckets import BucketClient
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.values import Context, Found
@@ -57,7 +57,7 @@ class LoadClients:
         self._requests = defaultdict[int, Iterator[tuple[str, str]]](
             lambda: _draw_requests(choose_keys(kind))
         )
-        self._histories = defaultdict[str, KeyHistory](KeyHistory)
+        self._histories = defaultdict[str, RecentOperations](RecentOperations)
         self._last_answers: dict[tuple[int, str], tuple[int, Context | None]] = {}
         self._must_read: set[tuple[int, str]] = set()
         # A write stores its index, which must differ from those of earlier runs of the demo.
@@ -109,7 +109,7 @@ class LoadClients:
                 sloppy_quorum=mode.sloppy,
             )
         except DynamoError as error:
-            outcome = Outcome.FAIL if error.definite else Outcome.INFO
+            outcome = RequestOutcome.FAIL if error.definite else RequestOutcome.INFO
             history.record(replace(write, outcome=outcome, returned_s=time.monotonic()))
             # The context may be outdated. Read first, or each write adds a sibling or fails.
             if not error.definite or isinstance(error, ConditionFailed):
@@ -134,13 +134,15 @@ class LoadClients:
             intended_s=now_s,
             invoked_s=now_s,
             returned_s=math.inf,
-            outcome=Outcome.INFO,
+            outcome=RequestOutcome.INFO,
         )
 
     def _finish(self, operation: Operation, side: int, found: Found) -> Operation:
         self._last_answers[side, operation.key] = operation.index, found.context
         texts = tuple(shorten_value(value.body) for value in found.values)
-        return replace(operation, outcome=Outcome.OK, returned_s=time.monotonic(), shown=texts)
+        return replace(
+            operation, outcome=RequestOutcome.OK, returned_s=time.monotonic(), shown=texts
+        )
 
 
 def _draw_requests(keys: Sequence[str]) -> Iterator[tuple[str, str]]:

@@ -30,7 +30,7 @@ NOTHING_SEEN: Final = Context(encode_context({}))
 _Name = Annotated[str, Meta(min_length=1, max_length=200)]
 
 
-class KeyName(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class DemoKey(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A key of the default bucket type, or of the demo's consistent one."""
 
     bucket: _Name
@@ -43,7 +43,7 @@ class KeyName(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
         return client.bucket(self.bucket, bucket_type=bucket_type, on_receipt=on_receipt)
 
 
-class KeyRequest(KeyName, frozen=True, kw_only=True):
+class DemoRequest(DemoKey, frozen=True, kw_only=True):
     """A request through one node. The fields are the arguments of `dynamo get` and `dynamo put`."""
 
     action: Literal["get", "put", "delete"]
@@ -113,7 +113,7 @@ def shorten_value(body: bytes) -> str:
     return text if len(text) <= VALUE_CHARACTERS_MAX else f"{text[:VALUE_CHARACTERS_MAX]}…"
 
 
-async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
+async def send_key_request(client: Client, asked: DemoRequest) -> CommandResult:
     """Send a traced request. An error is returned as a failed result, for the page to display."""
     receipts: list[Receipt] = []
     try:
@@ -137,7 +137,7 @@ async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
     )
 
 
-def _describe_failure(asked: KeyRequest, error: DynamoError) -> CommandResult:
+def _describe_failure(asked: DemoRequest, error: DynamoError) -> CommandResult:
     failure = partial(CommandResult, asked.command, failed=True)
     advice = "If it is paused or down, click its start button, or choose another node."
     if isinstance(error, Unreachable):
@@ -152,7 +152,7 @@ def _describe_failure(asked: KeyRequest, error: DynamoError) -> CommandResult:
     return failure(f"Rejected: {error}")
 
 
-async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
+async def _send(bucket: BucketClient, asked: DemoRequest) -> CommandResult:
     # Writes set `dw` too, like the command that the page displays.
     key = asked.key
     r = asked.r

@@ -16,11 +16,11 @@ from msgspec.structs import replace
 
 from chaos.checkers.predictions.availability import READ, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode, N
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.clusters.cluster_state import mode_for_quorums
 from chaos.clusters.control import ClusterControl
 from chaos.demo.page.clients import BUCKET, BUCKET_TYPES, LoadClients, choose_keys
-from chaos.demo.page.key import KeyRequest
+from chaos.demo.page.key import DemoRequest
 from chaos.demo.page.score import RequestCounts, Scoreboard
 from chaos.demo.page.watch import NodePoller
 from chaos.demo.replica_count import change_n
@@ -51,7 +51,7 @@ class LoadChange(Struct, frozen=True, forbid_unknown_fields=True):
     paused: bool | None = None
 
 
-class LoadGenerator:
+class BackgroundLoad:
     """Generates the page's background load: `REQUESTS_PER_S`, divided among all its clients.
 
     Attributes:
@@ -72,7 +72,7 @@ class LoadGenerator:
         self._is_paused = False
         self._wanted = asyncio.Event()
         self._run_until_s = 0.0
-        self._placements: dict[str, Placement] = {}
+        self._placements: dict[str, KeyPlacement] = {}
         self._placements_version: object = None
         self._scored_conditions: object = None
         self._is_change_detected = False
@@ -98,7 +98,7 @@ class LoadGenerator:
         r, w = (quorum_to_replica_count(count, n) for count in (properties.r, properties.w))
         self._set_n_r_w(n, max(r, 1), max(w, 1))
 
-    def with_quorums(self, asked: KeyRequest) -> KeyRequest:
+    def with_quorums(self, asked: DemoRequest) -> DemoRequest:
         """Apply the selected R and W to a request. Consistent requests always use a majority."""
         if asked.consistent:
             return asked
@@ -184,7 +184,7 @@ class LoadGenerator:
             bucket = self._open_bucket(node, kind)
             for key in choose_keys(kind):
                 place = parse_report(await bucket.locate(key), KeyLocation)
-                placements[key] = Placement(
+                placements[key] = KeyPlacement(
                     bucket=BUCKET,
                     key=key,
                     primaries=tuple(holder.node for holder in place.primaries),

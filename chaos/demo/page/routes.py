@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from chaos.clusters.control import ClusterControl, FinishedCommand
 from chaos.demo.consistent_type import activate_consistent_type
-from chaos.demo.page.key import CommandResult, KeyName, KeyRequest, send_key_request
-from chaos.demo.page.load import LoadChange, LoadGenerator
+from chaos.demo.page.key import CommandResult, DemoKey, DemoRequest, send_key_request
+from chaos.demo.page.load import BackgroundLoad, LoadChange
 from chaos.demo.page.watch import NodePoller
 from chaos.demo.responses import HEADERS, page_response
 
@@ -66,7 +66,7 @@ class _Page:
     def __init__(self, cluster: ClusterControl, why_no_consistent: str) -> None:
         self._cluster = cluster
         self._poller = NodePoller(cluster)
-        self._load = LoadGenerator(cluster, self._poller)
+        self._load = BackgroundLoad(cluster, self._poller)
         self._load.why_no_consistent = why_no_consistent
         self._last: CommandResult | None = None
         self._last_command: FinishedCommand | None = None
@@ -130,11 +130,11 @@ class _Page:
         )
 
     async def watch_key(self, request: web.Request) -> web.Response:
-        await self._poller.watch_key(msgspec.json.decode(await request.read(), type=KeyName))
+        await self._poller.watch_key(msgspec.json.decode(await request.read(), type=DemoKey))
         return _json({})
 
     async def send_request(self, request: web.Request) -> web.Response:
-        asked = self._load.with_quorums(msgspec.json.decode(await request.read(), type=KeyRequest))
+        asked = self._load.with_quorums(msgspec.json.decode(await request.read(), type=DemoRequest))
         return self._reply_with(await send_key_request(self._poller.client(asked.node), asked))
 
     async def start_gossip_demo(self, request: web.Request) -> web.Response:
@@ -152,7 +152,7 @@ class _Page:
 
     async def reset_bucket(self, request: web.Request) -> web.Response:
         """Give a key's bucket the properties that the tour needs, and return them."""
-        name = msgspec.json.decode(await request.read(), type=KeyName)
+        name = msgspec.json.decode(await request.read(), type=DemoKey)
         bucket = name.open_bucket(self._poller.client(next(iter(self._cluster.nodes))))
         await bucket.reset_properties()
         inherited = await bucket.properties()

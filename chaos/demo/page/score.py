@@ -5,14 +5,14 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.checkers.recordings.recording import Operation, RequestOutcome
 from chaos.checkers.rules.staleness import check_reads_for_staleness
 
 PLOT_WINDOW_S: Final = 60
 OPERATIONS_KEPT: Final = 32
 
 
-class KeyHistory:
+class RecentOperations:
     """The latest operations on one key, in which the lab's checker finds stale reads.
 
     Old operations are dropped. A dropped operation that ended after a write was sent might have
@@ -27,7 +27,7 @@ class KeyHistory:
     def record(self, operation: Operation) -> None:
         """Add an operation, or its outcome. A write is first added as one that never returns."""
         self._operations[operation.index] = operation
-        if operation.outcome is Outcome.FAIL:
+        if operation.outcome is RequestOutcome.FAIL:
             del self._operations[operation.index]
         oldest = min(
             self._operations.values(), key=lambda recorded: recorded.returned_s, default=operation

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from chaos.clusters.control import ClusterControl
-from chaos.demo.page.key import DISPLAYED_SIBLINGS_MAX, KeyName, shorten_value
+from chaos.demo.page.key import DISPLAYED_SIBLINGS_MAX, DemoKey, shorten_value
 from chaos.errors import ServerMissing, SettingError
 from dynamo.client.client import Client
 from dynamo.client.errors import Lost, NoAnswer, Unreachable
@@ -74,7 +74,7 @@ class NodePoller:
     """
 
     def __init__(self, cluster: ClusterControl) -> None:
-        self.key = KeyName(bucket="carts", key="ann")
+        self.key = DemoKey(bucket="carts", key="ann")
         self.place: KeyLocation | None = None
         self.table: RoutingTable | None = None
         self.proxy_failure = ""
@@ -143,7 +143,7 @@ class NodePoller:
             for peer in report.gossip.members
         )
 
-    async def watch_key(self, key: KeyName) -> None:
+    async def watch_key(self, key: DemoKey) -> None:
         """Watch another key. Raises `DynamoError` if no node can locate the key."""
         if key != self.key:
             async with self._cluster.client(*self.reports) as client:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from chaos.checkers.findings import Finding, Observation, Proportion, RunSummary, SummaryTable
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import BUCKET_TYPES, CONSISTENT, SLOPPY_LWW, ConsistencyMode
-from chaos.checkers.recordings.recording import Operation, Outcome, Recording, Trial
+from chaos.checkers.recordings.recording import Operation, Recording, RequestOutcome, Trial
 from chaos.checkers.recordings.windows import fault_free_window, requests_in, whole_fault_window
 from chaos.checkers.rules.transfers import total_of
 from chaos.experiments.catalogue.cap import (
@@ -88,7 +88,9 @@ def _audits(requests: Sequence[Operation], mode: ConsistencyMode) -> list[Operat
     return [
         request
         for request in requests
-        if request.mode == mode.name and request.outcome is Outcome.OK and not request.is_write
+        if request.mode == mode.name
+        and request.outcome is RequestOutcome.OK
+        and not request.is_write
     ]
 
 
@@ -161,7 +163,7 @@ def tabulate_transfers(trial: Trial) -> SummaryTable:
             )
     duration_s = window.until_s - window.from_s if window else 0.0
     text = f"Transfers were counted for {duration_s:.1f} s during the partition."
-    if unknown := sum(request.outcome is Outcome.INFO for request in transfers):
+    if unknown := sum(request.outcome is RequestOutcome.INFO for request in transfers):
         text += f" Failures include {pluralize(unknown, 'transfer')} with an unknown outcome."
     return SummaryTable(trial.name, text, tuple(rows))
 

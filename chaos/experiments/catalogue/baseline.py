@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from chaos.checkers.findings import Finding, Measurement, Table, make_observation
+from chaos.checkers.findings import Finding, Measurement, ReportTable, make_observation
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Action, Trial
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
@@ -40,7 +40,7 @@ def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
         else min(share or 0 for share in answered.values()),
         **took(Action.PUT, 0.5),
     )
-    yield Table(
+    yield ReportTable(
         "Proxy overhead",
         "Latency is measured from a request's scheduled time to its response. Both trials ran on"
         " this machine, one after the other.",

@@ -29,7 +29,7 @@ from chaos.checkers.recordings.modes import (
     ConsistencyMode,
     N,
 )
-from chaos.checkers.recordings.recording import Placement, Trial
+from chaos.checkers.recordings.recording import KeyPlacement, Trial
 from chaos.checkers.recordings.transfers import keys_of
 from chaos.checkers.recordings.windows import Window, fault_window
 from chaos.checkers.rules.coverage import HINT, UNMET
@@ -79,7 +79,7 @@ def _sloppy_modes(trial: Trial) -> dict[str, Conflicts]:
     return {mode.name: mode.conflicts for mode in trial.head.modes if mode.sloppy}
 
 
-def _count_primaries(trial: Trial, side: str, placement: Placement) -> int:
+def _count_primaries(trial: Trial, side: str, placement: KeyPlacement) -> int:
     return len(set(trial.head.sides[side]).intersection(placement.primaries))
 
 

@@ -15,7 +15,7 @@ from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import tombstones
 from chaos.experiments.measurements.node_counters import is_gauge_zero
 from chaos.experiments.measurements.tombstones import BURIED, FORGOTTEN, FORGOTTEN_S_MAX, MISSING
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
@@ -61,7 +61,7 @@ def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
     )
 
 
-class Deletes(Experiment):
+class DeletesExperiment(Experiment):
     """Keys are deleted while a primary is down."""
 
     id = "E12"
@@ -116,7 +116,9 @@ class Deletes(Experiment):
         quorums = [ScriptedDeletes(STRICT), ScriptedDeletes(SLOPPY)]
         torn = ScriptedDeletes(ONE, name=tombstones.TORN)
         await stage.prepare(*quorums, torn)
-        reads = [Traffic(workload=workload, rate_hz=40, clients=READERS) for workload in quorums]
+        reads = [
+            ClientTraffic(workload=workload, rate_hz=40, clients=READERS) for workload in quorums
+        ]
         async with stage.run_load(*reads):
             await stage.run_for(1, "running without faults")
             async with stage.inject(Fault.of("kill", primary)):

@@ -7,7 +7,7 @@ from chaos.checkers.findings import Finding, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.expiry import EARLY, LATE, TTL_S
 from chaos.checkers.recordings.modes import STRICT
-from chaos.checkers.recordings.recording import Outcome, Trial
+from chaos.checkers.recordings.recording import RequestOutcome, Trial
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
@@ -26,7 +26,9 @@ SKEWED_NODE_SERVED_READS: Final = Rule(
 @conclude_each_trial
 def check_wrong_clock_was_read(trial: Trial) -> Iterator[Finding]:
     """Check that the node with the wrong clock served reads both before and after an expiry."""
-    notes = [op.note for op in trial.operations if op.outcome is Outcome.OK and op.node == WRONG]
+    notes = [
+        op.note for op in trial.operations if op.outcome is RequestOutcome.OK and op.node == WRONG
+    ]
     counts = {"reads_before": notes.count(EARLY), "reads_afterwards": notes.count(LATE)}
     yield SKEWED_NODE_SERVED_READS.judge(
         trial, sum(counts.values()), counts, unknown="" if all(counts.values()) else "too few reads"
@@ -35,7 +37,7 @@ def check_wrong_clock_was_read(trial: Trial) -> Iterator[Finding]:
     yield make_observation(template, node=WRONG, **counts)
 
 
-class Expiry(Experiment):
+class ExpiryExperiment(Experiment):
     """Values expire while a node is down, and that node returns with older values without a TTL."""
 
     id = "E31"

@@ -14,7 +14,7 @@ from chaos.checkers.predictions.availability import (
     reachability_without_nodes,
 )
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
-from chaos.checkers.recordings.recording import Operation, Outcome, RecordedFault, Trial
+from chaos.checkers.recordings.recording import Operation, RecordedFault, RequestOutcome, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
 from chaos.checkers.support.objects import placements_by_key
@@ -77,7 +77,9 @@ def measure_late_writes(trial: Trial) -> Iterator[Finding]:
     """Count the writes that got no response during the pause, and those first seen after it."""
     [pause] = trial.head.faults
     paused = Window(pause.began.from_s, certain_fault_span(pause).until_s)
-    unheard = [op for op in paused.select(trial) if op.is_write and op.outcome is Outcome.INFO]
+    unheard = [
+        op for op in paused.select(trial) if op.is_write and op.outcome is RequestOutcome.INFO
+    ]
     seen = {value.text for state in trial.final for value in state.values}
     seen |= {text for op in trial.operations for text in op.shown or ()}
     seen -= {t for op in trial.operations if op.returned_s < paused.until_s for t in op.shown or ()}

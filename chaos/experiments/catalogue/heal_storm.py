@@ -32,7 +32,7 @@ from chaos.experiments.measurements.availability import (
 )
 from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.measurements.node_counters import is_gauge_zero
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.faults.links import CutKind
 from chaos.report.times import percent_answered
@@ -172,7 +172,7 @@ class HealStorm(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         registers = Registers(SLOPPY, keys=600, read_fraction=0.4)
-        async with stage.run_load(Traffic(workload=registers, rate_hz=RATE_HZ)):
+        async with stage.run_load(ClientTraffic(workload=registers, rate_hz=RATE_HZ)):
             await stage.run_for(4, f"running without faults at {RATE_HZ} requests per second")
             async with stage.inject(split_in_halves(CutKind.DROP)):
                 await stage.wait_until_noticed()

@@ -23,7 +23,7 @@ from chaos.experiments.measurements.availability import (
     measure_availability,
 )
 from chaos.experiments.measurements.node_counters import is_gauge_zero, read_gauge, sum_gauge
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.workloads.registers import Registers
@@ -152,7 +152,9 @@ class HintedHandoff(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         primary = str(stage.plan.parameters["primary"])
-        traffic = Traffic(workload=Registers(SLOPPY, keys=300, read_fraction=0.3), rate_hz=120)
+        traffic = ClientTraffic(
+            workload=Registers(SLOPPY, keys=300, read_fraction=0.3), rate_hz=120
+        )
         async with stage.run_load(traffic):
             await stage.run_for(1.5, "running without faults")
         async with AsyncExitStack() as away:

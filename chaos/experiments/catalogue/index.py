@@ -11,8 +11,8 @@ from chaos.experiments.catalogue.bank import Bank
 from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.catalogue.cap import CapTradeOff
 from chaos.experiments.catalogue.cart import CartSplit
-from chaos.experiments.catalogue.deletes import Deletes
-from chaos.experiments.catalogue.expiry import Expiry
+from chaos.experiments.catalogue.deletes import DeletesExperiment
+from chaos.experiments.catalogue.expiry import ExpiryExperiment
 from chaos.experiments.catalogue.flapping import FlappingNetwork
 from chaos.experiments.catalogue.frozen_node import FrozenNode
 from chaos.experiments.catalogue.heal_storm import HealStorm
@@ -79,7 +79,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     WrongClock(),
     HintedHandoff(),
     LostDisk(),
-    Deletes(),
+    DeletesExperiment(),
     LostMemory(),
     FrozenNode(),
     KillStorm(),
@@ -95,7 +95,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     ReadRepair(),
     _from_file("E29", "growth-in-split"),
     ReplacedNode(),
-    Expiry(),
+    ExpiryExperiment(),
     _from_file("E32", "data-types"),
     _from_file("E33", "redis-split"),
     _from_file("E34", "timed-kills"),

@@ -12,8 +12,8 @@ from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
-    Outcome,
     Recording,
+    RequestOutcome,
     StoreKind,
     Trial,
     region_of,
@@ -251,7 +251,7 @@ def measure_fault_cost(trial: Trial) -> FaultCost:
     fault, _, contender = trial.name.partition("-")
     sent = [operation for operation in trial.operations if operation.workload != jobs.QUEUE]
     loaded = Window(sent[0].intended_s, max(operation.intended_s for operation in sent))
-    done = [operation for operation in sent if operation.outcome is Outcome.OK]
+    done = [operation for operation in sent if operation.outcome is RequestOutcome.OK]
     reads = [operation for operation in done if not operation.is_write]
     sets = [operation for operation in done if operation.is_write and operation.workload != "locks"]
     holders = Counter(

@@ -10,7 +10,7 @@ from typing import Final
 from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.commands import COMMANDS
-from chaos.checkers.recordings.recording import Outcome, Trial
+from chaos.checkers.recordings.recording import RequestOutcome, Trial
 from chaos.checkers.recordings.windows import fault_window, requests_in, whole_fault_window
 from chaos.checkers.rules import commands
 from chaos.experiments.experiment import Experiment, conclude_each_trial
@@ -48,7 +48,9 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
     """
     sent = requests_in(trial, fault_window(trial))
     strict, loose = ([op for op in sent if op.mode == m.name] for m in (LINEARIZABLE, LOOSE))
-    never = ", ".join(sorted(COMMANDS - {op.note for op in strict if op.outcome is Outcome.OK}))
+    never = ", ".join(
+        sorted(COMMANDS - {op.note for op in strict if op.outcome is RequestOutcome.OK})
+    )
     unknown = never and f"commands that never succeeded: {never}"
     during = whole_fault_window(trial)
     yield EVERY_COMMAND_TYPE_RAN.judge(

@@ -7,7 +7,7 @@ from typing import Final
 from chaos.checkers.findings import Finding, Measurement, Observation, Unknown
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import STRICT
-from chaos.checkers.recordings.recording import Outcome, Trial
+from chaos.checkers.recordings.recording import RequestOutcome, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.rules.convergence import measure_convergence_s
 from chaos.checkers.support import counters
@@ -69,7 +69,9 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     back_s = certain_fault_span(kill, kill.began.until_s).until_s
     held = {place for place, where in placements_by_key(trial).items() if node in where.primaries}
     later = Window(kill.began.from_s, trial.head.duration_s).select(trial)
-    missed = {op.bucket_and_key for op in later if op.is_write and op.outcome is not Outcome.FAIL}
+    missed = {
+        op.bucket_and_key for op in later if op.is_write and op.outcome is not RequestOutcome.FAIL
+    }
     is_wiped = any(fault.kind == "wipe" for fault in trial.head.faults)
     differing = len(held if is_wiped else held & missed)
     moved = counters.counter_increase(trial, counters.KEYS_REPAIRED, back_s)

@@ -4,10 +4,10 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Measurement, Observation, Table
+from chaos.checkers.findings import Finding, Measurement, Observation, ReportTable
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.recordings.windows import fault_window, requests_in
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
 from chaos.experiments.measurements.availability import check_predicted_availability
@@ -63,10 +63,10 @@ def count_write_outcomes(trial: Trial, writes: Iterable[Operation]) -> WriteOutc
     own = list(writes)
     seen = {value.text for state in trial.final for value in state.values}
     seen |= {text for operation in trial.operations for text in operation.shown or ()}
-    unknown = [write for write in own if write.outcome is Outcome.INFO]
+    unknown = [write for write in own if write.outcome is RequestOutcome.INFO]
     return WriteOutcomes(
         writes=len(own),
-        refused=sum(write.outcome is Outcome.FAIL for write in own),
+        refused=sum(write.outcome is RequestOutcome.FAIL for write in own),
         unknown=len(unknown),
         done=sum(write.written in seen for write in unknown),
     )
@@ -97,7 +97,7 @@ def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
         " {done} of these were stored.",
         fates[REPLIES]._asdict(),
     )
-    yield Table(
+    yield ReportTable(
         "Write outcomes",
         "Writes sent during the fault. Unknown: the write was not acknowledged in time. Done: a"
         " later read returned the write, or a replica holds it. A client that treats an unknown"

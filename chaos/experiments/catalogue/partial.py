@@ -22,7 +22,7 @@ from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.partitions import measure_stale_reads
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
@@ -134,7 +134,7 @@ class PartialSplit(Experiment):
         text = f"{ONE} and {OTHER} cannot reach each other"
         async with AsyncExitStack() as cut:
             async with stage.run_load(
-                *(Traffic(workload=workload, rate_hz=60) for workload in registers)
+                *(ClientTraffic(workload=workload, rate_hz=60) for workload in registers)
             ):
                 await stage.run_for(2, "running without faults")
                 broken = stage.inject(Fault.of("cut", ONE, OTHER, how=stage.plan.cut))

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from chaos.checkers import findings
-from chaos.checkers.findings import Findings, StalenessCurve, StalenessPoint, Table
+from chaos.checkers.findings import Findings, ReportTable, StalenessCurve, StalenessPoint
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.staleness import VisibilityCurve, simulate_visibility
 from chaos.checkers.recordings.modes import STRICT, ConsistencyMode
@@ -20,7 +20,7 @@ from chaos.checkers.support.objects import placements_by_key
 from chaos.checkers.support.percentage import Percentage
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.delays import MeasuredDelays
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import Link, Stream, all_links
@@ -131,11 +131,11 @@ class StalenessPrediction(Experiment):
         await stage.prepare(*looks, traced)
         links = sorted(all_links(stage.plan.nodes))
         stage.rng.shuffle(links)
-        trace = Traffic(workload=traced, rate_hz=TRACED_HZ, clients=(TRACER,))
+        trace = ClientTraffic(workload=traced, rate_hz=TRACED_HZ, clients=(TRACER,))
         async with stage.run_load(trace):
             await stage.run_for(CALM_S, "measuring link latency without delays")
         writes = [
-            Traffic(workload=workload, rate_hz=RATES_HZ[workload.mode], clients=(WRITER,))
+            ClientTraffic(workload=workload, rate_hz=RATES_HZ[workload.mode], clients=(WRITER,))
             for workload in looks
         ]
         # End the load before removing the delays, or messages in flight would arrive early.
@@ -274,14 +274,14 @@ def _doubts(trial: Trial, points: Sequence[CurvePoint], delays: MeasuredDelays) 
     return found
 
 
-def _of_links(trial: Trial, delays: MeasuredDelays) -> Table:
+def _of_links(trial: Trial, delays: MeasuredDelays) -> ReportTable:
     nodes = trial.head.nodes
 
     def cell(a: str, b: str) -> int | None:
         samples = delays.read_arrival_s.get((a, b))
         return None if samples is None or a == b else round(1000 * float(np.median(samples)))
 
-    return Table(
+    return ReportTable(
         "Measured link delays",
         "Median time in milliseconds for a read to travel from the row's node to the column's"
         f" node, according to request traces. Replies took {1000 * delays.return_s:.1f} ms. The"

@@ -22,7 +22,7 @@ from chaos.checkers.recordings.windows import fault_window, requests_in
 from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.objects import placements_by_key
 from chaos.experiments.experiment import Experiment, conclude_each_trial
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.report.words import percent
@@ -164,7 +164,8 @@ class QuorumIsNotAtomic(Experiment):
         ]
         await stage.prepare(*races)
         traffics = [
-            Traffic(workload=workload, rate_hz=RATE_HZ, clients=(WRITER,)) for workload in races
+            ClientTraffic(workload=workload, rate_hz=RATE_HZ, clients=(WRITER,))
+            for workload in races
         ]
         near = [node for node in stage.plan.nodes if node != FAR]
         delays = [

@@ -14,7 +14,7 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.moves import measure_requests_by_phase
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.workloads.registers import Registers
@@ -72,7 +72,8 @@ class RemovedNode(Experiment):
     async def run_trial(self, stage: TrialContext) -> None:
         away, gone = stage.rng.sample(NODES, 2)
         traffics = [
-            Traffic(workload=flow.make_workload(), rate_hz=flow.rate_hz) for flow in stage.plan.load
+            ClientTraffic(workload=flow.make_workload(), rate_hz=flow.rate_hz)
+            for flow in stage.plan.load
         ]
         async with stage.run_load(*traffics):
             await stage.run_for(stage.plan.calm_s, "running without faults")

@@ -4,10 +4,16 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Proportion, RequestDiagram, Table, make_observation
+from chaos.checkers.findings import (
+    Finding,
+    Proportion,
+    ReportTable,
+    RequestDiagram,
+    make_observation,
+)
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE, Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.recordings.windows import fault_free_window, fault_window, requests_in
 from chaos.experiments.catalogue.halves import RACING_ADDS, RACING_ADDS_NOTE, SIDES, plan_half_split
 from chaos.experiments.experiment import Experiment, conclude_each_trial
@@ -182,7 +188,7 @@ def _untried(trial: Trial, found: Iterable[SetVariant]) -> Iterator[str]:
             for op in requests_in(trial, fault_window(trial))
             if op.bucket_and_key == variant.bucket_and_key
             and op.is_write
-            and op.outcome is Outcome.OK
+            and op.outcome is RequestOutcome.OK
         }
         if missing := sorted(set(trial.head.sides) - sides):
             yield (
@@ -190,8 +196,8 @@ def _untried(trial: Trial, found: Iterable[SetVariant]) -> Iterator[str]:
             )
 
 
-def _table(trial: Trial, found: Found) -> Table:
-    return Table(
+def _table(trial: Trial, found: Found) -> ReportTable:
+    return ReportTable(
         "Outcome of the additions",
         "A client reads the set and writes it back with one more element. If two clients do so"
         " concurrently, or on different sides of a partition, only the set with the later"

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from chaos.checkers.findings import (
     Finding,
     LatencyTarget,
-    Table,
+    ReportTable,
     make_measurements,
     make_observation,
 )
@@ -121,7 +121,7 @@ def measure_sla(trials: Sequence[Trial]) -> Iterator[Finding]:
             yield _check_sla(trial, SLOPPY, MEETS_SLA)
             yield _check_sla(trial, WITHOUT_SIBLINGS, MEETS_SLA_AFTER_GRACE)
             yield _check_reads(trial)
-    yield Table(
+    yield ReportTable(
         "Results by fault",
         f"Late requests succeeded after more than {LIMIT_MS} ms. Latencies include failures."
         " Stale reads and lost updates are counted in the bucket without siblings.",
@@ -218,7 +218,7 @@ def _check_sla(trial: Trial, mode: ConsistencyMode, rule: Rule) -> RuleOutcome:
     )
 
 
-def _list_requests(trial: Trial) -> Iterator[Table]:
+def _list_requests(trial: Trial) -> Iterator[ReportTable]:
     """List each request that missed the guarantee, and each one that the guarantee excludes."""
     describe = LatencyGuarantee(trial).describe_request
     missed = []
@@ -233,10 +233,10 @@ def _list_requests(trial: Trial) -> Iterator[Table]:
         ]
     if missed:
         note = "A gap of 100 ms or more in all client traffic suggests that the machine stalled."
-        yield Table("Covered requests that were late or failed", note, missed)
+        yield ReportTable("Covered requests that were late or failed", note, missed)
     if excluded:
         note = "Exclusions follow from the faults and the key's primaries, regardless of latency."
-        yield Table("Requests that the guarantee excludes", note, excluded)
+        yield ReportTable("Requests that the guarantee excludes", note, excluded)
 
 
 def _describe_guarantee(trial: Trial, result: _BucketResult) -> str:
@@ -246,7 +246,7 @@ def _describe_guarantee(trial: Trial, result: _BucketResult) -> str:
     return "not met" if is_known else "not known"
 
 
-def _tabulate_guarantee(trials: Sequence[Trial]) -> Table:
+def _tabulate_guarantee(trials: Sequence[Trial]) -> ReportTable:
     records = []
     for trial in trials:
         for mode in (SLOPPY, WITHOUT_SIBLINGS):
@@ -262,7 +262,7 @@ def _tabulate_guarantee(trials: Sequence[Trial]) -> Table:
                 }
             )
     note = "Only the trial with the default settings decides the run's verdict."
-    return Table("The latency guarantee with each setting", note, records, "{}/{}")
+    return ReportTable("The latency guarantee with each setting", note, records, "{}/{}")
 
 
 def _check_reads(trial: Trial) -> RuleOutcome:

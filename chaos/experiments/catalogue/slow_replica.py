@@ -4,12 +4,12 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Table, Unknown, make_observation
+from chaos.checkers.findings import Finding, Measurement, ReportTable, Unknown, make_observation
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions.availability import READ, WRITE
 from chaos.checkers.predictions.delays import median_delay_ms
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, ConsistencyMode
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
 from chaos.checkers.support.blind_spots import number_if_known, why_unknown
 from chaos.checkers.support.counters import HINTS_STORED, counter_increase
@@ -89,7 +89,7 @@ class _Sorted:
             op
             for op in (window or self.window).select(self.trial)
             if op.mode == mode.name and op.action in ACTIONS[action]
-            if op.outcome is Outcome.OK and not op.note and self._role(op) == role
+            if op.outcome is RequestOutcome.OK and not op.note and self._role(op) == role
         ]
 
     def added_ms(self, mode: ConsistencyMode, action: str) -> float | None:
@@ -138,8 +138,8 @@ def measure_added_latency(trial: Trial) -> Iterator[Finding]:
     )
 
 
-def _table(found: _Sorted) -> Table:
-    return Table(
+def _table(found: _Sorted) -> ReportTable:
+    return ReportTable(
         "Which requests wait for the slow node",
         "Median / 99th percentile in milliseconds. Only a request for all three primaries should"
         " wait for the slowest. The last column shows writes that would normally be forwarded to"

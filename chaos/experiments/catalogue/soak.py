@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Table, Unknown, make_observation
+from chaos.checkers.findings import Finding, Measurement, ReportTable, Unknown, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE
 from chaos.checkers.recordings.recording import Trial
@@ -118,8 +118,8 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         for trial in trials
         for fault in sorted(trial.head.faults, key=lambda fault: fault.began.until_s)
     ]
-    yield Table("Injected faults", "Times are measured from the start of the round.", faults)
-    yield Table(
+    yield ReportTable("Injected faults", "Times are measured from the start of the round.", faults)
+    yield ReportTable(
         "Recovery activity",
         "Counters reported by the nodes. If all are zero, the round exercised little of the store."
         " A cell is empty if a node did not respond.",
@@ -143,7 +143,9 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         for workload, mode in sorted({(op.workload, op.mode) for op in trial.operations})
         if (own := [op for op in trial.operations if (op.workload, op.mode) == (workload, mode)])
     ]
-    yield Table("Client load", "The load generated from the seed, over the whole round.", loads)
+    yield ReportTable(
+        "Client load", "The load generated from the seed, over the whole round.", loads
+    )
 
 
 class Soak(Experiment):

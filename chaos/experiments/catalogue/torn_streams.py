@@ -5,10 +5,16 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Observation, Table, make_measurements
+from chaos.checkers.findings import (
+    Finding,
+    Measurement,
+    Observation,
+    ReportTable,
+    make_measurements,
+)
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
-from chaos.checkers.recordings.recording import Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Operation, RequestOutcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, requests_in, whole_fault_window
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import unanswered_breaches
@@ -70,8 +76,8 @@ def check_errors_and_recovery(trial: Trial) -> Iterator[Finding]:
     """Check that every failed request has a reason, and that connections recover afterwards."""
     torn = requests_in(trial, whole_fault_window(trial))
     after = _after(trial)
-    failed = [op for op in torn if op.outcome is not Outcome.OK]
-    unknown = sum(op.outcome is Outcome.INFO for op in failed)
+    failed = [op for op in torn if op.outcome is not RequestOutcome.OK]
+    unknown = sum(op.outcome is RequestOutcome.INFO for op in failed)
     yield from (_classified(trial), _recovers(trial), *_closed(trial), _table(failed))
     yield Measurement("answered_while_streams_were_torn_percent", percent_answered(torn))
     yield Measurement("answered_afterwards_percent", percent_answered(after))
@@ -179,10 +185,10 @@ def _classified(trial: Trial) -> RuleOutcome:
         for op in trial.operations
         if op.error == NEVER_RETURNED
         or op.status == 500
-        or (op.outcome is not Outcome.OK and not op.error)
+        or (op.outcome is not RequestOutcome.OK and not op.error)
     ]
     count = len(trial.operations)
-    failed = sum(op.outcome is not Outcome.OK for op in trial.operations)
+    failed = sum(op.outcome is not RequestOutcome.OK for op in trial.operations)
     unknown = "" if failed else "no request failed, so the faults had no effect"
     return ERRORS_ARE_EXPLAINED.judge(
         trial, count, {"failed": failed}, breaches=odd, unknown=unknown
@@ -228,11 +234,11 @@ def _closed(trial: Trial) -> Iterator[RuleOutcome]:
         )
 
 
-def _table(failed: Sequence[Operation]) -> Table:
+def _table(failed: Sequence[Operation]) -> ReportTable:
     kinds: dict[tuple[str, int | None], list[Operation]] = {}
     for operation in failed:
         kinds.setdefault((classify_error(operation), operation.status), []).append(operation)
-    return Table(
+    return ReportTable(
         "Errors by kind",
         "Errors during the faults. A write is rejected only if no part of it can have reached a"
         " replica. Other failed writes have an unknown outcome and may become visible later.",
@@ -241,8 +247,12 @@ def _table(failed: Sequence[Operation]) -> Table:
                 "error": kind,
                 "HTTP_status": status or "none",
                 "reads": sum(not op.is_write for op in own),
-                "refused_writes": sum(op.is_write and op.outcome is Outcome.FAIL for op in own),
-                "unknown_writes": sum(op.is_write and op.outcome is Outcome.INFO for op in own),
+                "refused_writes": sum(
+                    op.is_write and op.outcome is RequestOutcome.FAIL for op in own
+                ),
+                "unknown_writes": sum(
+                    op.is_write and op.outcome is RequestOutcome.INFO for op in own
+                ),
             }
             for (kind, status), own in sorted(kinds.items(), key=lambda item: -len(item[1]))
         ],

@@ -17,7 +17,7 @@ from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.additions import check_no_addition_lost, final_values
 from chaos.experiments.measurements.availability import find_suspected_nodes
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind, preferred_cut
@@ -194,7 +194,7 @@ async def _round(
         workload.begin_round(keys)
     async with stage.run_load(
         *(
-            Traffic(workload=workload, rate_hz=RATE_HZ, clients=(client,))
+            ClientTraffic(workload=workload, rate_hz=RATE_HZ, clients=(client,))
             for workload, keys in turns.items()
             for client in keys
         )

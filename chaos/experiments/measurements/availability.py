@@ -12,7 +12,7 @@ from chaos.checkers.predictions import availability as predictions
 from chaos.checkers.predictions.availability import READ, WRITE, Reaches
 from chaos.checkers.recordings import windows
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome, Trial
 from chaos.checkers.recordings.transfers import TRANSFER_WORKLOADS
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.objects import select_by_conflict_mode
@@ -39,7 +39,9 @@ def longest_outage_s(answered: Iterable[Operation], window: Window) -> float:
 
 def latency_quantile_ms(operations: Iterable[Operation], share: float) -> float | None:
     """A quantile of the latency of answered requests, in milliseconds."""
-    return quantile([1000 * op.latency_s for op in operations if op.outcome is Outcome.OK], share)
+    return quantile(
+        [1000 * op.latency_s for op in operations if op.outcome is RequestOutcome.OK], share
+    )
 
 
 def unanswered_breaches(

@@ -8,7 +8,7 @@ indicates a bug.
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.checkers.recordings.recording import Operation, RequestOutcome
 from chaos.checkers.support.causality import Causality
 from chaos.workloads.elements import decode_elements, find_element_changes
 
@@ -39,7 +39,7 @@ def explain_returned_items(
         found = [
             _return(operations, order, values, item, write)
             for write, removed in removals
-            if item in removed and write.outcome is Outcome.OK
+            if item in removed and write.outcome is RequestOutcome.OK
         ]
         yield next(
             (explanation for explanation in found if explanation.concurrent_write is None),
@@ -68,7 +68,7 @@ def _keepers(order: Causality, removal: Operation, item: str) -> list[Operation]
     return [
         write
         for write in order.writes
-        if write.outcome is not Outcome.FAIL
+        if write.outcome is not RequestOutcome.FAIL
         and write.written is not None
         and item in decode_elements((write.written,))
         and write.index not in known

@@ -7,7 +7,7 @@ to the results of a fault-free baseline trial.
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Observation, Proportion, Table, Unknown
+from chaos.checkers.findings import Finding, Observation, Proportion, ReportTable, Unknown
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Operation, RecoveryOutcome, Trial
 from chaos.checkers.recordings.windows import (
@@ -285,7 +285,7 @@ def _tabulate(
     quorums: Sequence[Quorum],
     results: Sequence[_CasesByCost],
     baselines: Sequence[_CasesByCost],
-) -> Table:
+) -> ReportTable:
     records = []
     for quorum, result, baseline in zip(quorums, results, baselines, strict=True):
         record: dict[str, object] = {"mode": quorum.mode.name}
@@ -300,7 +300,7 @@ def _tabulate(
     )
     if any(baselines):
         description += " The baseline trial ran the same load without faults."
-    return Table(title, description, records, "{}% of {}")
+    return ReportTable(title, description, records, "{}% of {}")
 
 
 def _collect_baseline_cases(trial: Trial | None, quorums: Sequence[Quorum]) -> list[_CasesByCost]:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 
 from chaos.checkers.predictions.staleness import NO_TIME, ReadDelays, Seconds, WriteDelays
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 from chaos.workloads.traced import parse_replica_times_s
 
 Pair = tuple[str, str]
@@ -98,7 +98,7 @@ def _answered(operations: Iterable[Operation], kind: Action) -> Iterable[Operati
     return (
         op
         for op in operations
-        if op.action is kind and op.outcome is Outcome.OK and parse_replica_times_s(op.note)
+        if op.action is kind and op.outcome is RequestOutcome.OK and parse_replica_times_s(op.note)
     )
 
 

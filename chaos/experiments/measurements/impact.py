@@ -17,7 +17,7 @@ from chaos.checkers.findings import (
     slowest_recovery,
     sum_proportions,
 )
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Operation, Trial
 from chaos.checkers.recordings.windows import Window, requests_in, whole_fault_window
@@ -140,14 +140,14 @@ def add_conflicts_and_convergence(point: CapMapPoint, trials: Sequence[Trial]) -
     )
 
 
-def interval_of(share: uncertainty.Proportion, *, is_promised: bool) -> Interval | None:
+def interval_of(share: uncertainty.PercentageEstimate, *, is_promised: bool) -> Interval | None:
     """The confidence interval; None for a guaranteed 0%, which is not an estimate."""
     return None if is_promised and not share.percent else share.interval
 
 
 def _estimate(
     requests: Sequence[Operation], is_affected: Mapping[int, bool]
-) -> uncertainty.Proportion:
+) -> uncertainty.PercentageEstimate:
     cases = [(op.bucket_and_key, is_affected[op.index]) for op in requests]
     return uncertainty.estimate_proportion(cases)
 
@@ -218,6 +218,6 @@ def check_writes(trial: Trial) -> Iterator[tuple[int, bool]]:
     # A linearizable history that ends with a read lost nothing. Any other has no definite count.
     consistent = select_by_conflict_mode(trial, Conflicts.CONSISTENT)
     reread = {read.bucket_and_key for read in consistent.last_reads if read.is_answered}
-    if reread and consistent_buckets.check(consistent).verdict is Verdict.PASS:
+    if reread and consistent_buckets.check(consistent).verdict is LabVerdict.PASS:
         writes = acknowledged_writes(consistent.operations)
         yield from ((write.index, False) for write in writes if write.bucket_and_key in reread)

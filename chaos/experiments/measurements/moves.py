@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Observation, Table, make_observation
+from chaos.checkers.findings import Finding, Measurement, Observation, ReportTable, make_observation
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, whole_fault_window
@@ -131,7 +131,7 @@ def _by_mode(trial: Trial, window: Window) -> Iterator[Observation]:
             )
 
 
-def _table(trial: Trial) -> Table:
+def _table(trial: Trial) -> ReportTable:
     rows = [
         {
             "phase": phase,
@@ -150,7 +150,7 @@ def _table(trial: Trial) -> Table:
         for side in trial.head.sides or ["all"]
         if (asked := [op for op in window.select(trial) if (op.mode, op.side) == (mode.name, side)])
     ]
-    return Table(
+    return ReportTable(
         f"Client results by phase ({trial.name})",
         "Requests by the phase in which they were sent. With several faults, the phase “fault”"
         " includes the time between them. A read is stale if it missed a write that had been"

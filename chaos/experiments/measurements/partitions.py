@@ -4,7 +4,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Observation, Proportion, Table, Unknown
+from chaos.checkers.findings import (
+    Finding,
+    Measurement,
+    Observation,
+    Proportion,
+    ReportTable,
+    Unknown,
+)
 from chaos.checkers.predictions.availability import (
     count_requests_by_target,
     predicted_answered_percent,
@@ -34,7 +41,7 @@ _LOOKS_MIN: Final = 3
 _ReadsByTrial = Mapping[str, Sequence[ReadStaleness]]
 
 
-def tabulate_availability_by_node(trial: Trial, action: str) -> Table:
+def tabulate_availability_by_node(trial: Trial, action: str) -> ReportTable:
     """The percentage of requests that each node served, with the prediction."""
     window = steady_fault_window(trial)
     reaches = reachability_in_trial(trial)
@@ -49,7 +56,7 @@ def tabulate_availability_by_node(trial: Trial, action: str) -> Table:
         )
 
     nodes = trial.head.nodes
-    return Table(
+    return ReportTable(
         f"{action.capitalize()}s by receiving node ({trial.name})",
         "Measured / predicted success rate in percent, after the partition was detected. The"
         " nodes reach different parts of the cluster, so a request may succeed on one node and"
@@ -88,14 +95,14 @@ def _stale_percent_by_mode(reads: _ReadsByTrial) -> dict[str, float | None]:
     return {mode: result.percent for mode, result in by_mode.items() if result.stale}
 
 
-def _tabulate_reads(title: str, trials: Sequence[Trial], reads: _ReadsByTrial) -> Table:
+def _tabulate_reads(title: str, trials: Sequence[Trial], reads: _ReadsByTrial) -> ReportTable:
     shares = {
         (trial.name, *group): (share.percent, share.reads)
         for trial in trials
         for group, share in staleness.staleness_by_side(reads[trial.name]).items()
     }
     sides = [(trial.name, side) for trial in trials for side in trial.head.sides]
-    return Table(
+    return ReportTable(
         title,
         "Percentage of each side's successful reads. A read is stale if it misses a write that"
         " had been acknowledged on any side.",

@@ -4,7 +4,7 @@ from typing import Final
 
 from chaos.checkers.findings import Unknown
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome, Trial
 from chaos.checkers.support.blind_spots import interpret_wait, why_unknown
 from chaos.checkers.support.causality import Causality
 from chaos.checkers.support.messages import key_path
@@ -168,8 +168,8 @@ def _forgets(trial: Trial) -> RuleOutcome:
 
 
 def _is_deletion(operation: Operation) -> bool:
-    return operation.action is Action.DELETE and operation.outcome is Outcome.OK
+    return operation.action is Action.DELETE and operation.outcome is RequestOutcome.OK
 
 
 def _is_look(operation: Operation) -> bool:
-    return operation.note == FINAL_READ and operation.outcome is Outcome.OK
+    return operation.note == FINAL_READ and operation.outcome is RequestOutcome.OK

@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.table import Column, Table
 from rich.text import Text
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import write_file
 from chaos.errors import LabError, RecordingError
 from chaos.experiments.paper import balance, durability, repair, routing, versions
@@ -79,7 +79,7 @@ class SavedRun(msgspec.Struct, kw_only=True):
 
 def run_sections(
     numbers: Sequence[str], directory: Path, console: Console, *, seed: int, is_short: bool
-) -> Verdict:
+) -> LabVerdict:
     """Run these sections, or by default all, and write the report. Call outside an event loop.
 
     Raises:
@@ -159,7 +159,7 @@ def replay_arguments(directory: Path) -> list[str]:
     return _load(directory).arguments
 
 
-def rebuild_report(directory: Path, console: Console) -> Verdict:
+def rebuild_report(directory: Path, console: Console) -> LabVerdict:
     """Derive the conclusions, the charts and the page from `RESULTS_FILE` alone.
 
     The verdict says whether the measurements are valid, not whether they agree with the paper.
@@ -183,9 +183,9 @@ def rebuild_report(directory: Path, console: Console) -> Verdict:
     console.print(f"\nreport  {page}", markup=False, highlight=False, soft_wrap=True)
     show_run_conditions(console)
     if any(report.violations for report in reports.values()):
-        return Verdict.FAIL
+        return LabVerdict.FAIL
     is_verified = all(check.passed for report in reports.values() for check in report.checks)
-    return Verdict.PASS if reports and is_verified and not run.errors else Verdict.INVALID
+    return LabVerdict.PASS if reports and is_verified and not run.errors else LabVerdict.INVALID
 
 
 def _print_conclusions(

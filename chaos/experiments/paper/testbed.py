@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar, cast
 from chaos.clusters.local.ports import free_base_port
 from chaos.errors import ClusterError
 from chaos.experiments.paper.samples import SAMPLES_MIN, Sample
-from chaos.experiments.runner.real_run import Progress
+from chaos.experiments.runner.real_run import ProgressListener
 from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.run import BenchEnvironment, run_benchmark
 from dynamo.bench.tally import BenchResults
@@ -48,7 +48,7 @@ class Testbed:
     directory: Path
     rng: Random
     is_short: bool
-    progress: Progress
+    progress: ProgressListener
 
     def size(self, full: _T, *, short: _T) -> _T:
         """Choose a parameter according to the length of the run."""

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from chaos.checkers.outcomes import Verdict, outcomes_deciding_verdict
+from chaos.checkers.outcomes import LabVerdict, outcomes_deciding_verdict
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.uncertainty import wilson_interval
@@ -131,7 +131,7 @@ def measure(testbed: Testbed) -> Results:
             for outcome in rules
             if outcome.verdict is verdict
         ]
-        for verdict in (Verdict.FAIL, Verdict.INVALID)
+        for verdict in (LabVerdict.FAIL, LabVerdict.INVALID)
     )
     reads = {
         trial.name: {writers: _count_versions(trial, writers) for writers in _WRITERS_PER_KEY}

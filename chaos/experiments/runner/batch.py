@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from rich.console import Console
 
 from chaos.checkers.findings import RunJudgement
-from chaos.checkers.outcomes import Verdict, worst_verdict
+from chaos.checkers.outcomes import LabVerdict, worst_verdict
 from chaos.checkers.recordings.recording import Recording, load_recording, read_run
 from chaos.clusters.local.packages import can_draw_charts
 from chaos.clusters.proxies.choice import run_proxy_server
@@ -39,7 +39,7 @@ class ExperimentBatch(NamedTuple):
     details: bool = False
 
 
-async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
+async def run_batch(batch: ExperimentBatch, console: Console) -> LabVerdict:
     """Run, check and report each experiment.
 
     Raises:
@@ -74,7 +74,7 @@ async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
     return _conclude(batch.title, judgements, batch.directory, console, {}, proxy=proxy.description)
 
 
-def simulate_batch(batch: ExperimentBatch, console: Console) -> Verdict:
+def simulate_batch(batch: ExperimentBatch, console: Console) -> LabVerdict:
     """Like `run_batch`, but in the simulation. Must not be called inside an event loop.
 
     In a set of experiments, those that need real nodes are skipped and listed.
@@ -127,7 +127,7 @@ def _conclude(
     skipped: Mapping[str, str],
     *,
     proxy: str = "",
-) -> Verdict:
+) -> LabVerdict:
     if len(judgements) + len(skipped) > 1:
         overview = build_overview(title, judgements, directory, skipped)
         terminal.show_overview(console, title, judgements, overview, skipped)
@@ -204,7 +204,7 @@ def replay_arguments(directory: Path) -> list[str]:
         ) from None
 
 
-def rebuild_reports(directory: Path, console: Console, *, details: bool = False) -> Verdict:
+def rebuild_reports(directory: Path, console: Console, *, details: bool = False) -> LabVerdict:
     """Check a recorded run, or set of experiments, again, and rewrite its reports.
 
     Raises:
@@ -216,7 +216,7 @@ def rebuild_reports(directory: Path, console: Console, *, details: bool = False)
     skipped = _find_unsimulable(name) if name and judgements[0].simulated else {}
     if name and len(runs) < (expected := len(find_experiments(name)) - len(skipped)):
         console.print(f"\n{name} is incomplete: {len(runs)} of {expected} experiments ran")
-        return worst_verdict([Verdict.INVALID, *(judgement.verdict for judgement in judgements)])
+        return worst_verdict([LabVerdict.INVALID, *(judgement.verdict for judgement in judgements)])
     return _conclude(name, judgements, directory, console, skipped)
 
 

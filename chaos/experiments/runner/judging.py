@@ -13,8 +13,8 @@ from chaos.checkers.findings import (
     collect_findings,
     make_observation,
 )
-from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_of_run
-from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
+from chaos.checkers.outcomes import Breach, LabVerdict, Rule, RuleOutcome, verdict_of_run
+from chaos.checkers.recordings.recording import LATE, Recording, RequestOutcome, Trial
 from chaos.checkers.rules import coverage, health, lost_writes, reads, redis_clients, web_sessions
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.support.arrivals import describe_load_deviation
@@ -74,8 +74,10 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
         verdict=verdict_of_run(rules),
         findings=replace(
             findings,
-            rules=tuple(outcome for outcome in rules if outcome.verdict is not Verdict.SKIPPED),
-            skipped_rules=tuple(outcome for outcome in rules if outcome.verdict is Verdict.SKIPPED),
+            rules=tuple(outcome for outcome in rules if outcome.verdict is not LabVerdict.SKIPPED),
+            skipped_rules=tuple(
+                outcome for outcome in rules if outcome.verdict is LabVerdict.SKIPPED
+            ),
             tables=(*findings.tables, *tables),
             impact=impact,
             latency=findings.latency or tuple(measure_latency(recording.trials)),
@@ -115,9 +117,9 @@ def _conclude_safety(experiment: Experiment, trial: Trial) -> list[RuleOutcome]:
 
 def _excuse(outcome: RuleOutcome, busy: str) -> RuleOutcome:
     """On a busy machine, a missed deadline or prediction says nothing about the store."""
-    if not busy or outcome.is_safety or outcome.verdict is not Verdict.FAIL:
+    if not busy or outcome.is_safety or outcome.verdict is not LabVerdict.FAIL:
         return outcome
-    return replace(outcome, verdict=Verdict.INVALID, unknown=(busy,))
+    return replace(outcome, verdict=LabVerdict.INVALID, unknown=(busy,))
 
 
 def _describe_caveats(experiment: Experiment, recording: Recording) -> Iterator[str]:
@@ -161,7 +163,7 @@ def _tried(experiment: Experiment, recording: Recording) -> tuple[RuleOutcome, .
 
 
 def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
-    acked = sum(op.is_write and op.outcome is Outcome.OK for op in trial.operations)
+    acked = sum(op.is_write and op.outcome is RequestOutcome.OK for op in trial.operations)
     missing = [] if _is_as_meant(trial, experiment) else ["no fault was injected"]
     missing += [] if acked else ["no write was acknowledged"]
     numbers = {"acknowledged_writes": acked, "faults": len(trial.head.faults)}
@@ -180,7 +182,7 @@ def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
         reason = trial.head.lab_error or reason
     if reason:
         rules = (*experiment.rules(trial), *_conclude_safety(experiment, trial))
-        if any(outcome.is_safety and outcome.verdict is Verdict.FAIL for outcome in rules):
+        if any(outcome.is_safety and outcome.verdict is LabVerdict.FAIL for outcome in rules):
             return ""
     return reason
 
@@ -242,12 +244,12 @@ def _predictions(findings: Findings) -> Iterator[RuleOutcome]:
         missed = [
             Breach(": ".join(describe_comparison(comparison)))
             for comparison in own
-            if comparison.verdict is Verdict.FAIL
+            if comparison.verdict is LabVerdict.FAIL
         ]
         unknown = [
             f"{describe_comparison(comparison)[0]} could not be measured"
             for comparison in own
-            if comparison.verdict is Verdict.INVALID
+            if comparison.verdict is LabVerdict.INVALID
         ]
         yield replace(
             MEASUREMENTS_MATCH_PREDICTIONS.judge(None, len(own), breaches=missed, unknown=unknown),

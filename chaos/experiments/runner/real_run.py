@@ -52,7 +52,7 @@ from chaos.experiments.trial.deployments.startup import DEPLOYMENTS, run_deploym
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.links import Link
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from dynamo.core.reports.wording import pluralize
 from dynamo.local.cluster_directory import remove_secrets
 from dynamo.system.processes import count_available_cores
@@ -71,7 +71,7 @@ StoreOpener = Callable[
 """Starts the store for a trial plan, given a directory for its files and the trial's clock."""
 
 
-class Progress(Protocol):
+class ProgressListener(Protocol):
     """Receives the progress of a run, to show it to the user."""
 
     def begin(self, plan: TrialPlan) -> None:
@@ -114,7 +114,7 @@ async def run(
     order: RunRequest,
     api: ToxiproxyClient,
     version: str,
-    progress: Progress,
+    progress: ProgressListener,
     *,
     spoiled: Callable[[Trial], str],
 ) -> Recording:
@@ -147,7 +147,7 @@ async def run(
 
 
 async def _perform_on_this_machine(
-    order: RunRequest, plan: TrialPlan, opener: StoreOpener, progress: Progress
+    order: RunRequest, plan: TrialPlan, opener: StoreOpener, progress: ProgressListener
 ) -> Trial:
     """Perform a trial, with less load if the machine is busy, and record how busy it was."""
     share = plan.busy_load_share if is_too_busy(*read_machine_load()) else 1.0
@@ -214,7 +214,7 @@ async def _self_test(api: ToxiproxyClient) -> tuple[SelfTestResult, ...]:
 
 
 async def perform_trial(
-    order: RunRequest, plan: TrialPlan, opener: StoreOpener, progress: Progress
+    order: RunRequest, plan: TrialPlan, opener: StoreOpener, progress: ProgressListener
 ) -> Trial:
     """Perform one trial on the store that `opener` starts, and return what was recorded.
 
@@ -256,7 +256,7 @@ async def perform_trial(
         if deployment.nodes and not plan.direct:
             with _collect_lab_error(lab_errors):
                 probes = (*probes, await self_checks.probe_for_leaks(deployment, heartbeat_s))
-        history = RequestLog(clock_s)
+        history = TrialRequests(clock_s)
         scheme = "https" if order.wiring.secure else "http"
         clients = {
             client.name: await stack.enter_async_context(

@@ -11,7 +11,7 @@ from chaos.experiments.catalogue.index import ALL_CUTS
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner.real_run import (
     OpenedStore,
-    Progress,
+    ProgressListener,
     RunRequest,
     perform_trial,
     save_run_metadata,
@@ -46,7 +46,7 @@ def find_real_requirement(
     return next(filter(None, map(find_missing_feature, experiment.plan_trials(cuts, seed))), "")
 
 
-def run(order: RunRequest, progress: Progress) -> Recording:
+def run(order: RunRequest, progress: ProgressListener) -> Recording:
     """Perform all trials of an experiment and save the recording.
 
     Raises:

@@ -23,8 +23,8 @@ from chaos.checkers.recordings.modes import UNTYPED, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     LATE,
     KeyHolders,
+    KeyPlacement,
     Operation,
-    Placement,
     ReplicaState,
     StoreKind,
 )
@@ -37,7 +37,7 @@ from chaos.experiments.trial.load import LoadGenerator, RequestStream
 from chaos.experiments.trial.nemesis import Nemesis
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.sampling import WATCHED_KEYS_LIGHT, WATCHED_MAX, Sampler
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from chaos.workloads.workload import Workload
 from dynamo.client.buckets import BucketClient
 from dynamo.errors import DynamoError
@@ -52,7 +52,7 @@ Say = Callable[[str], None]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Traffic:
+class ClientTraffic:
     """A workload, with its request rate and the clients that run it.
 
     Attributes:
@@ -86,7 +86,7 @@ class TrialContext(Nemesis):
         deployment: Deployment,
         *,
         sampler: Sampler,
-        history: RequestLog,
+        history: TrialRequests,
         clients: Mapping[str, LabClient],
         rng: Random,
         clock_s: Callable[[], float],
@@ -96,7 +96,7 @@ class TrialContext(Nemesis):
         self.plan = plan
         self.clients = clients
         self.rng = rng
-        self.placements: dict[ObjectKey, Placement] = {}
+        self.placements: dict[ObjectKey, KeyPlacement] = {}
         self.copies: list[KeyHolders] = []
         self._modes: dict[ObjectKey, ConsistencyMode] = {}
         self.say = say
@@ -204,7 +204,7 @@ class TrialContext(Nemesis):
         self.placements.update(zip(places, placements, strict=True))
 
     @asynccontextmanager
-    async def run_load(self, *traffics: Traffic) -> AsyncIterator[LoadGenerator]:
+    async def run_load(self, *traffics: ClientTraffic) -> AsyncIterator[LoadGenerator]:
         """Run a load during the block. New workloads are prepared first."""
         unknown = [t.workload for t in traffics if not self.placements.keys() >= _places(t)]
         if unknown:
@@ -280,7 +280,7 @@ class TrialContext(Nemesis):
     async def read_all_objects(self, timeout_s: float) -> tuple[Operation, ...]:
         """Read every object through every serving node, as a client would."""
         return await self.deployment.read_every_key(
-            self._modes, self.serving_nodes, RequestLog(self.clock_s), timeout_s
+            self._modes, self.serving_nodes, TrialRequests(self.clock_s), timeout_s
         )
 
     def converged_after_s(self) -> float | None:
@@ -320,5 +320,5 @@ class TrialContext(Nemesis):
             self.record_event("converged")
 
 
-def _places(traffic: Traffic) -> set[ObjectKey]:
+def _places(traffic: ClientTraffic) -> set[ObjectKey]:
     return set(traffic.workload.object_keys())

@@ -14,7 +14,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
 from chaos.clusters.local.retries import retry_until
 from chaos.clusters.observer import ObjectKey
-from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, TrialRequests
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 
 READS_MAX: Final = 6000
@@ -27,7 +27,7 @@ _WORKLOAD: Final = "last reads"
 async def read_every_key(
     places: Mapping[ObjectKey, ConsistencyMode],
     urls: Mapping[str, str],
-    history: RequestLog,
+    history: TrialRequests,
     timeout_s: float,
     login: CredentialOptions = NO_LOGIN,
     *,

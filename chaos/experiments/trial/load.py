@@ -19,11 +19,11 @@ from itertools import chain, takewhile
 from random import Random
 from typing import Final, Self
 
-from chaos.checkers.recordings.recording import OVERFULL, Action, Outcome
+from chaos.checkers.recordings.recording import OVERFULL, Action, RequestOutcome
 from chaos.checkers.support.arrivals import even_arrivals, poisson_arrivals
 from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import SettingError
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from chaos.workloads.workload import Workload
 
 UNDER_WAY_MAX: Final = 90
@@ -71,7 +71,7 @@ class LoadGenerator:
     def __init__(
         self,
         streams: Sequence[RequestStream],
-        history: RequestLog,
+        history: TrialRequests,
         rng: Random,
         *,
         under_way_max: int = UNDER_WAY_MAX,
@@ -204,7 +204,7 @@ class LoadGenerator:
         asked = self._history.invoke(
             stream.client, Action.GET, stream.workload.target("", ""), due_s
         )
-        self._history.end(asked, Outcome.FAIL, error=OVERFULL)
+        self._history.end(asked, RequestOutcome.FAIL, error=OVERFULL)
 
 
 class _Lanes:

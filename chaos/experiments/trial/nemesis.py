@@ -21,7 +21,7 @@ from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import KINDS, FaultScope
 from chaos.faults.schedule import KillTrigger
-from chaos.workloads.clients.lab_client import RequestLog
+from chaos.workloads.clients.lab_client import TrialRequests
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 
@@ -70,7 +70,7 @@ class Nemesis:
         deployment: Deployment,
         sampler: Sampler,
         clock_s: Callable[[], float],
-        history: RequestLog,
+        history: TrialRequests,
     ) -> None:
         self.deployment = deployment
         self.cluster = deployment.cluster

@@ -14,11 +14,11 @@ from itertools import count
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement, Recovery, RecoveryOutcome
+from chaos.checkers.recordings.recording import KeyPlacement, Recovery, RecoveryOutcome
 from chaos.clusters.observer import ObjectKey
 from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.experiments.trial.deployments.deployment import Deployment
-from chaos.workloads.clients.lab_client import RequestLog
+from chaos.workloads.clients.lab_client import TrialRequests
 from dynamo.core.ids import Actor
 from dynamo.core.reports.local_copies import HeldHint, LocalCopyReport
 from dynamo.core.versioning.siblings import DottedVersionVector
@@ -73,12 +73,12 @@ class RecoveryObserver:
     def __init__(
         self,
         deployment: Deployment,
-        history: RequestLog,
+        history: TrialRequests,
         clock_s: Callable[[], float],
         serving_nodes: Callable[[], Sequence[str]],
     ) -> None:
         self.modes: Mapping[ObjectKey, ConsistencyMode] = {}
-        self.placements: Mapping[ObjectKey, Placement] = {}
+        self.placements: Mapping[ObjectKey, KeyPlacement] = {}
         self.recoveries: list[Recovery] = []
         self._deployment = deployment
         self._history = history

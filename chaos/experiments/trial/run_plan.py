@@ -9,7 +9,7 @@ from typing import Final
 from chaos.checkers.rules.fault_effects import LOSS_PROBE_STALLS
 from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import ClusterError
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.self_checks import count_loss_stalls
 from chaos.faults.fault import Fault
@@ -30,10 +30,10 @@ async def _nothing(_: Fault) -> None:
     """The default for the `then` callback of `run_plan`: do nothing."""
 
 
-def make_planned_traffic(plan: TrialPlan) -> list[Traffic]:
-    """The `Traffic` for each part of a plan's load, each with a new instance of its workload."""
+def make_planned_traffic(plan: TrialPlan) -> list[ClientTraffic]:
+    """The traffic for each part of a plan's load, each with a new instance of its workload."""
     return [
-        Traffic(
+        ClientTraffic(
             workload=flow.make_workload(),
             rate_hz=flow.rate_hz,
             at_random=flow.at_random,

@@ -12,7 +12,7 @@ import numpy as np
 from matplotlib.axes import Axes
 
 from chaos.checkers.findings import RequestDiagram
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome, Trial
 from chaos.checkers.recordings.values import parse_value_name
 from chaos.report import style
 from chaos.report.style import Chart, Tooltips
@@ -131,8 +131,8 @@ def label_request(operation: Operation) -> str:
         text = f"write {short_value_name(operation.written or '')}"
     if operation.is_write:
         text += " blind" if operation.based_on is None else f" after #{operation.based_on}"
-    if operation.outcome is not Outcome.OK:
-        text += " ?" if operation.outcome is Outcome.INFO else " ✘"
+    if operation.outcome is not RequestOutcome.OK:
+        text += " ?" if operation.outcome is RequestOutcome.INFO else " ✘"
     return f"#{operation.index} {text}"
 
 

@@ -9,7 +9,7 @@ from matplotlib.colors import to_hex
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
 from chaos.checkers.findings import Anomalies, Unknown
-from chaos.checkers.recordings.recording import ClusterSample, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import ClusterSample, Operation, RequestOutcome, Trial
 from chaos.checkers.support.counters import hints_held
 from chaos.checkers.support.objects import select_plain_objects
 from chaos.report import style, times
@@ -19,11 +19,15 @@ from chaos.report.style import Chart, LegendLine, TimeAxisPanel, Tooltips
 from chaos.report.times import TimeBins
 from chaos.report.words import count_failures, format_count, format_number, shorten_middle
 
-_MARKERS = {Outcome.OK: ".", Outcome.INFO: "^", Outcome.FAIL: "x"}
-_SIGNS = {Outcome.OK: "●", Outcome.INFO: "▲", Outcome.FAIL: "✕"}
-_SIZES = {Outcome.OK: 2.6, Outcome.INFO: 3.6, Outcome.FAIL: 3.6}
+_MARKERS = {RequestOutcome.OK: ".", RequestOutcome.INFO: "^", RequestOutcome.FAIL: "x"}
+_SIGNS = {RequestOutcome.OK: "●", RequestOutcome.INFO: "▲", RequestOutcome.FAIL: "✕"}
+_SIZES = {RequestOutcome.OK: 2.6, RequestOutcome.INFO: 3.6, RequestOutcome.FAIL: 3.6}
 _NAME_CHARACTERS_MAX = 36
-_MEANINGS = {Outcome.OK: "succeeded", Outcome.INFO: "unknown", Outcome.FAIL: "rejected"}
+_MEANINGS = {
+    RequestOutcome.OK: "succeeded",
+    RequestOutcome.INFO: "unknown",
+    RequestOutcome.FAIL: "rejected",
+}
 _LATENCY_S_MIN = 0.0002
 _WHOLE_MS_S = 0.01
 """Latencies above this are rounded to whole milliseconds."""
@@ -107,7 +111,7 @@ def _latency_row(trial: Trial, side: str) -> TimeAxisPanel:
         axes.set_yscale("log")
         shade_faults(axes, trial)
         axes.grid(axis="y")
-        for outcome in Outcome:
+        for outcome in RequestOutcome:
             _scatter(
                 axes,
                 [operation for operation in operations if operation.outcome is outcome],
@@ -119,16 +123,16 @@ def _latency_row(trial: Trial, side: str) -> TimeAxisPanel:
     return TimeAxisPanel(f"Latency, {times.side_name(trial, side)}", _LATENCY_IN, draw)
 
 
-def _scatter(axes: Axes, operations: Sequence[Operation], outcome: Outcome) -> None:
+def _scatter(axes: Axes, operations: Sequence[Operation], outcome: RequestOutcome) -> None:
     axes.plot(
         [operation.invoked_s for operation in operations],
         [max(operation.latency_s, _LATENCY_S_MIN) for operation in operations],
         linestyle="none",
         marker=_MARKERS[outcome],
         markersize=_SIZES[outcome],
-        markeredgewidth=0.8 if outcome is Outcome.FAIL else 0,
+        markeredgewidth=0.8 if outcome is RequestOutcome.FAIL else 0,
         color=style.OUTCOME_COLOURS[outcome],
-        alpha=0.45 if outcome is Outcome.OK else 0.7,
+        alpha=0.45 if outcome is RequestOutcome.OK else 0.7,
         rasterized=True,  # thousands of shapes would make the page slow and large
     )
 
@@ -147,7 +151,7 @@ def _duration(value_s: float) -> str:
 
 def _key_of_outcomes(operations: Sequence[Operation]) -> list[LegendLine]:
     key: list[LegendLine] = []
-    for outcome in Outcome:
+    for outcome in RequestOutcome:
         latencies_s = [
             operation.latency_s for operation in operations if operation.outcome is outcome
         ]

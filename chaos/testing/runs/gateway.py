@@ -28,7 +28,7 @@ from chaos.system.processes import are_all_threads_waiting
 from chaos.testing.runs.cases import FaultCase, RunResult
 from chaos.testing.runs.forks import is_readable, read_real_clock_s
 from chaos.testing.runs.injector import FaultInjector
-from chaos.testing.runs.ports import Listener, NodePorts
+from chaos.testing.runs.ports import ClientPorts, ForwardingPort
 from chaos.testing.runs.relay import RealConnectionBridge
 from chaos.testing.runs.started_cluster import StartedCluster
 from chaos.testing.runs.wall_clock import WallClockOffset
@@ -74,7 +74,7 @@ class RealPortServer:
         self,
         cluster: StartedCluster,
         case: FaultCase,
-        listeners: list[Listener],
+        listeners: list[ForwardingPort],
         application_pid: int,
         orders: Connection,
         questions: Connection,
@@ -229,7 +229,7 @@ class RealPortServer:
             self._take_order()
         return bool(ready)
 
-    def _accept(self, listener: Listener) -> set[int]:
+    def _accept(self, listener: ForwardingPort) -> set[int]:
         accepted = set[int]()
         with suppress(OSError):
             while listener.socket:
@@ -279,10 +279,12 @@ class RealPortServer:
         This works because the test's calls are processed only when all threads are blocked.
         """
 
-    def open_ports_beside_node(self, node: str) -> NodePorts:
+    def open_ports_beside_node(self, node: str) -> ClientPorts:
         """Open extra ports for the test, whose clients are on this node's side of any partition."""
-        ports = NodePorts.choose_free(self._world.names)
-        self._listeners += [Listener(port, target, node) for port, target in ports.targets.items()]
+        ports = ClientPorts.choose_free(self._world.names)
+        self._listeners += [
+            ForwardingPort(port, target, node) for port, target in ports.targets.items()
+        ]
         return ports
 
     # -- the callers -----------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from chaos.faults.fault import Fault
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.simulation.application import CLIENT
 from chaos.simulation.connection import Endpoint
-from chaos.simulation.requests import RequestLog, SeenRequest
+from chaos.simulation.requests import ApplicationRequests, SeenRequest
 from chaos.simulation.world import World, until
 from chaos.testing.runs.cases import CallerFault, FaultCase, FaultInterval, PlacedFault, RunResult
 
@@ -53,7 +53,7 @@ class FaultInjector:
     """
 
     def __init__(self, world: World, case: FaultCase, callers: CallerControl) -> None:
-        self.log = RequestLog(world)
+        self.log = ApplicationRequests(world)
         self._world = world
         self._case = case
         self._callers = callers

@@ -24,7 +24,7 @@ _TURN_S_MAX: Final = 3600
 
 
 @dataclass(frozen=True, slots=True)
-class NodePorts:
+class ClientPorts:
     """Each node's HTTP and Redis ports."""
 
     http: Mapping[str, int]
@@ -57,7 +57,7 @@ class NodePorts:
         return f"redis://{HOST}:{self.redis[node]}"
 
 
-class Listener:
+class ForwardingPort:
     """A port that forwards to a node. It is closed until `set_open` is called.
 
     Attributes:
@@ -91,14 +91,14 @@ class Listener:
 
 
 @contextmanager
-def reserve_ports(ports: NodePorts) -> Iterator[list[Listener]]:
+def reserve_ports(ports: ClientPorts) -> Iterator[list[ForwardingPort]]:
     """Wait until no other fault search uses these ports, and reserve them inside the block.
 
     Raises `SettingError` if another program is using one of the ports.
     """
     with ExitStack() as stack:
         _wait_for_turn(min(ports.targets), stack)
-        listeners = [Listener(port, target) for port, target in ports.targets.items()]
+        listeners = [ForwardingPort(port, target) for port, target in ports.targets.items()]
         for port, listener in zip(ports.targets, listeners, strict=True):
             listener.set_open(True)  # report a port that is in use before the first run
             listener.set_open(False)

@@ -14,7 +14,7 @@ from chaos.errors import ClusterError
 from chaos.testing.runs.failures import Hang
 from chaos.testing.runs.fixture import Order, SimulationFixture
 from chaos.testing.runs.gateway import FIND_LINE, HAS_SEVERAL_CALLERS, KILL_CALLERS, RealPortServer
-from chaos.testing.runs.ports import NodePorts
+from chaos.testing.runs.ports import ClientPorts
 from chaos.testing.runs.real_callers import KillableLoop, RealCallers
 from chaos.testing.runs.stage import AsyncTest, RunEnvironment, TaskErrorCollector, cancel_tasks
 
@@ -35,10 +35,10 @@ class RealPortsFixture(SimulationFixture):
     # Hedging on real time would make the number of requests depend on the machine's load.
     _client_options = MappingProxyType({**SimulationFixture._client_options, "hedge_s": None})
 
-    def __init__(self, ports: NodePorts, orders: Connection, callers: RealCallers) -> None:
+    def __init__(self, ports: ClientPorts, orders: Connection, callers: RealCallers) -> None:
         super().__init__(list(ports.http))
         self._ports = ContextVar("ports", default=ports)
-        self._ports_beside: dict[str, NodePorts] = {}
+        self._ports_beside: dict[str, ClientPorts] = {}
         self._orders = orders
         self._callers = callers
         self._lock = threading.Lock()
@@ -107,7 +107,7 @@ class RealPortsEnvironment(RunEnvironment):
     fixture: RealPortsFixture
 
     def __init__(
-        self, ports: NodePorts, orders: Connection, questions: Connection, *, is_mortal: bool
+        self, ports: ClientPorts, orders: Connection, questions: Connection, *, is_mortal: bool
     ) -> None:
         self._callers = RealCallers(are_mortal=is_mortal)
         self._watcher = TaskErrorCollector()

@@ -11,7 +11,7 @@ from typing import Final
 from chaos.simulation.application import Application
 from chaos.simulation.connection import Endpoint
 from chaos.simulation.requests import RequestTap
-from chaos.testing.runs.ports import Listener
+from chaos.testing.runs.ports import ForwardingPort
 
 _READ_BYTES_MAX: Final = 1 << 20
 _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
@@ -26,7 +26,7 @@ class RealConnectionBridge(asyncio.Protocol):
     """
 
     def __init__(
-        self, client: socket.socket, listener: Listener, on_output: Callable[[], None]
+        self, client: socket.socket, listener: ForwardingPort, on_output: Callable[[], None]
     ) -> None:
         self.socket = client
         self.node = listener.target.host

@@ -16,7 +16,7 @@ from chaos.testing.runs.failures import Crash, Hang, make_failure_outcome
 from chaos.testing.runs.forks import Fork, read_real_clock_s
 from chaos.testing.runs.gateway import RealPortServer
 from chaos.testing.runs.in_process import guard_this_process
-from chaos.testing.runs.ports import Listener, NodePorts, exempt_from_proxies, reserve_ports
+from chaos.testing.runs.ports import ClientPorts, ForwardingPort, exempt_from_proxies, reserve_ports
 from chaos.testing.runs.real_ports import RealPortsEnvironment
 from chaos.testing.runs.stage import Test
 from chaos.testing.runs.started_cluster import StartedCluster
@@ -45,8 +45,8 @@ class Runner:
         self.why_real_ports = ""
         self._nodes = nodes
         self._is_mortal = is_mortal
-        self._ports = NodePorts.from_base(base_port, nodes) if base_port else None
-        self._listeners: list[Listener] = []
+        self._ports = ClientPorts.from_base(base_port, nodes) if base_port else None
+        self._listeners: list[ForwardingPort] = []
         self._cluster: StartedCluster | None = None
         self._resources = ExitStack()
         self._baseline_s = 0.0  # how long `under_faults` took in the latest fault-free run
@@ -61,7 +61,7 @@ class Runner:
     def use_real_ports(self, reason: str) -> None:
         """Use real ports for all later runs. Raises `SettingError` if the fixed ports are taken."""
         self._close_cluster()
-        self._ports = self._ports or NodePorts.choose_free(self._nodes)
+        self._ports = self._ports or ClientPorts.choose_free(self._nodes)
         self._listeners = self._resources.enter_context(reserve_ports(self._ports))
         self.why_real_ports = reason
 

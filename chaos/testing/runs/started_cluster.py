@@ -10,7 +10,7 @@ from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.io_guard import IoGuard, forbid_real_io
 from chaos.simulation.loop import VirtualLoop, disable_garbage_collector, shut_down
 from chaos.simulation.world import World, WorldOptions, with_slow_heartbeats
-from chaos.testing.runs.ports import NodePorts
+from chaos.testing.runs.ports import ClientPorts
 
 T = TypeVar("T")
 
@@ -27,7 +27,7 @@ class StartedCluster:
         ports: the nodes' loopback ports; None if the application connects by node name.
     """
 
-    def __init__(self, seed: int, nodes: int, ports: NodePorts | None = None) -> None:
+    def __init__(self, seed: int, nodes: int, ports: ClientPorts | None = None) -> None:
         options = with_slow_heartbeats(
             WorldOptions(nodes=nodes, seeds=nodes, partitions=_PARTITIONS)
         )

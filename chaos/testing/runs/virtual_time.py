@@ -24,7 +24,7 @@ from chaos.testing.runs.failures import (
 )
 from chaos.testing.runs.fixture import Order, SimulationFixture
 from chaos.testing.runs.injector import FaultInjector
-from chaos.testing.runs.ports import NodePorts
+from chaos.testing.runs.ports import ClientPorts
 from chaos.testing.runs.stage import (
     AsyncTest,
     NeedsRealPorts,
@@ -135,7 +135,7 @@ class VirtualTimeFixture(SimulationFixture):
     def __init__(
         self,
         world: World,
-        ports: NodePorts | None,
+        ports: ClientPorts | None,
         app: Application,
         injector: FaultInjector,
         callers: VirtualCallers,

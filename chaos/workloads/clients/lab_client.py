@@ -19,10 +19,10 @@ from msgspec.structs import replace
 
 from chaos.checkers.recordings.expiry import TOUCH
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, KeyList, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, KeyList, Operation, RequestOutcome
 from chaos.checkers.recordings.values import TaggedValue, verified_value_name
 from chaos.workloads.clients.bulk import BulkBucket
-from chaos.workloads.clients.redis import RedisClient, RedisServers
+from chaos.workloads.clients.redis import LabRedisClient, RedisServers
 from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
 from dynamo.client.datatypes.keys import Fetched
@@ -69,7 +69,7 @@ class _Answer(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reply:
+class LabReply:
     """The result of one request.
 
     Attributes:
@@ -80,7 +80,7 @@ class Reply:
     """
 
     index: int
-    outcome: Outcome
+    outcome: RequestOutcome
     shown: tuple[str, ...] | None = None
     context: Context | None = None
     error: str = ""
@@ -88,10 +88,10 @@ class Reply:
     @property
     def is_ok(self) -> bool:
         """Whether it succeeded."""
-        return self.outcome is Outcome.OK
+        return self.outcome is RequestOutcome.OK
 
 
-class RequestLog:
+class TrialRequests:
     """The requests of all clients of a trial, numbered in the order in which they were sent.
 
     Attributes:
@@ -163,7 +163,7 @@ class RequestLog:
             intended_s=invoked_s if intended_s is None else intended_s,
             invoked_s=invoked_s,
             returned_s=invoked_s,
-            outcome=Outcome.INFO,
+            outcome=RequestOutcome.INFO,
             error=NEVER_RETURNED,
             written=written,
             based_on=based_on,
@@ -176,7 +176,7 @@ class RequestLog:
     def end(
         self,
         operation: Operation,
-        outcome: Outcome,
+        outcome: RequestOutcome,
         *,
         status: int | None = None,
         error: str | None = None,
@@ -196,7 +196,7 @@ class RequestLog:
             shown=shown,
             shown_deleted=shown_deleted,
         )
-        if operation.is_write and outcome is Outcome.OK:
+        if operation.is_write and outcome is RequestOutcome.OK:
             self.acknowledged.set()
 
 
@@ -220,7 +220,7 @@ class LabClient:
         name: str,
         side: str,
         urls: Mapping[str, str],
-        history: RequestLog,
+        history: TrialRequests,
         timeout_s: float,
         login: CredentialOptions = NO_LOGIN,
         redis: RedisServers | None = None,
@@ -231,7 +231,7 @@ class LabClient:
         self.nodes = tuple(urls)
         self.timeout_s = timeout_s
         self.history = history
-        self.redis = RedisClient(redis or RedisServers(), timeout_s)
+        self.redis = LabRedisClient(redis or RedisServers(), timeout_s)
         self._urls = dict(urls)
         self._login = login
         self._clients: dict[str, Client] = {}
@@ -277,7 +277,7 @@ class LabClient:
         intended_s: float | None = None,
         note: str = "",
         on_receipt: OnReceipt | None = None,
-    ) -> Reply:
+    ) -> LabReply:
         """Read a key, with the quorum and the bucket type of the target's mode.
 
         `intended_s` is when the request was due; None for now. With `on_receipt` the request waits
@@ -302,7 +302,7 @@ class LabClient:
         by: int = 1,
         ttl_s: float | None = None,
         note: str = "",
-    ) -> Reply:
+    ) -> LabReply:
         """Increment a counter, or add a new member to a set. It is recorded as a PUT.
 
         An increment with `ttl_s` must be stored by a primary, and returns the counter's new value.
@@ -325,7 +325,7 @@ class LabClient:
         self,
         target: LabRequestTarget,
         *,
-        based_on: Reply | None = None,
+        based_on: LabReply | None = None,
         payload: str = "",
         filler_bytes: int = 0,
         if_none_match: bool = False,
@@ -335,7 +335,7 @@ class LabClient:
         intended_s: float | None = None,
         note: str = "",
         on_receipt: OnReceipt | None = None,
-    ) -> Reply:
+    ) -> LabReply:
         """Write a self-describing `TaggedValue` that replaces the values in `based_on`.
 
         `based_on` is the reply whose context is sent along; without one, or if it has no context,
@@ -370,7 +370,7 @@ class LabClient:
         stores = door.put(key, value, context=context, if_none_match=if_none_match, **options)
         return await self._record(asked, stores)
 
-    async def delete(self, target: LabRequestTarget, *, based_on: Reply) -> Reply:
+    async def delete(self, target: LabRequestTarget, *, based_on: LabReply) -> LabReply:
         """Delete the values that the earlier reply `based_on` showed.
 
         A context is required. Without one, the history could not tell which values were deleted.
@@ -391,7 +391,7 @@ class LabClient:
         work = self._bucket(target).delete(key, context=based_on.context, **options)
         return await self._record(asked, work)
 
-    async def touch(self, target: LabRequestTarget, *, ttl_s: float) -> Reply:
+    async def touch(self, target: LabRequestTarget, *, ttl_s: float) -> LabReply:
         """Set a value's TTL to `ttl_s`. Status 404 is recorded if the key has no value."""
         asked = self.history.invoke(self, Action.GET, target, note=TOUCH)
         mode = target.mode
@@ -420,7 +420,7 @@ class LabClient:
 
     async def run_program(
         self, asked: Operation, program: Callable[[Client], Awaitable[tuple[str, ...] | None]]
-    ) -> Reply:
+    ) -> LabReply:
         """Record several requests to one node as one operation. `program` returns its `shown`."""
         work = program(self._clients[asked.node])
         return await self._record(asked, work, lambda shown: _Answer(200 if shown else 204, shown))
@@ -446,19 +446,21 @@ class LabClient:
         asked: Operation,
         work: Awaitable[_Result],
         interpret: Callable[[_Result], _Answer] = lambda _: _Answer(),
-    ) -> Reply:
+    ) -> LabReply:
         """Wait for a request, and record how it ended."""
         try:
             status, shown, context, is_deleted = interpret(await work)
         except DynamoError as error:
             return self._failed(asked, error)
-        self.history.end(asked, Outcome.OK, status=status, shown=shown, shown_deleted=is_deleted)
-        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown, context=context)
+        self.history.end(
+            asked, RequestOutcome.OK, status=status, shown=shown, shown_deleted=is_deleted
+        )
+        return LabReply(index=asked.index, outcome=RequestOutcome.OK, shown=shown, context=context)
 
-    def _failed(self, asked: Operation, error: DynamoError) -> Reply:
+    def _failed(self, asked: Operation, error: DynamoError) -> LabReply:
         if isinstance(error, BadRequest) and not isinstance(error, Refused):
             raise error  # the client rejected it before sending: a bug in the lab
-        outcome = Outcome.FAIL if error.definite else Outcome.INFO
+        outcome = RequestOutcome.FAIL if error.definite else RequestOutcome.INFO
         status = _status(error)
         acks = error.acks if isinstance(error, RequestError | Unavailable) else None
         text = " ".join(str(error).split())[:_ERROR_CHARACTERS_MAX] or type(error).__name__
@@ -469,7 +471,7 @@ class LabClient:
             error=text,
             acks=acks if asked.is_write and status is not None else None,
         )
-        return Reply(index=asked.index, outcome=outcome, error=f"{asked.node}: {text}")
+        return LabReply(index=asked.index, outcome=outcome, error=f"{asked.node}: {text}")
 
 
 def _read_options(mode: ConsistencyMode) -> ReadOptions:

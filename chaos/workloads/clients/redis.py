@@ -60,7 +60,7 @@ class RedisServers:
     login: CredentialOptions = field(default_factory=lambda: NO_LOGIN)
 
 
-class RedisClient:
+class LabRedisClient:
     """A Redis client with connections to all nodes. It caches the master until that node fails."""
 
     def __init__(self, servers: RedisServers, timeout_s: float) -> None:

@@ -31,7 +31,7 @@ CLIENT_PATIENCE_S: Final = 4.0
 """The manual asks a client to wait at least this long for a response, or else to send a reset."""
 
 
-class Presence(Enum):
+class ClientPresence(Enum):
     """What a node can see of a client."""
 
     OPEN = auto()  # all input has been read, and no close has followed it
@@ -40,7 +40,7 @@ class Presence(Enum):
     RESET = auto()  # no response can be delivered
 
 
-def may_write_start(presence: Presence, *, waited_s: float, stalled_s: float) -> bool:
+def may_write_start(presence: ClientPresence, *, waited_s: float, stalled_s: float) -> bool:
     """Whether a delayed write may start.
 
     Args:
@@ -49,11 +49,11 @@ def may_write_start(presence: Presence, *, waited_s: float, stalled_s: float) ->
         stalled_s: for how long those waits have kept the connection from making any progress.
     """
     match presence:
-        case Presence.OPEN:
+        case ClientPresence.OPEN:
             return True
-        case Presence.UNKNOWN:
+        case ClientPresence.UNKNOWN:
             return stalled_s <= CLIENT_PATIENCE_S
-        case Presence.ENDED:
+        case ClientPresence.ENDED:
             return waited_s <= NOTICEABLE_DELAY_S
-        case Presence.RESET:
+        case ClientPresence.RESET:
             return False

@@ -14,7 +14,7 @@ from dynamo.api.client_source import ClientSource
 from dynamo.api.fairness.scheduler import FairScheduler
 from dynamo.api.fairness.statistics import AdmissionStatistics
 from dynamo.api.fairness.waits import has_input_ended, wait_of
-from dynamo.api.fairness.workloads import Ticket, WorkloadName, describe_workload
+from dynamo.api.fairness.workloads import AdmissionTicket, WorkloadName, describe_workload
 from dynamo.api.freezes import FreezeGuard
 from dynamo.errors import Overloaded, RequestError
 
@@ -45,7 +45,7 @@ class AdmissionGate:
             )
 
     def enqueue(
-        self, ticket: Ticket, client: ClientSource, timeout_s: float, on_turn: OnTurn
+        self, ticket: AdmissionTicket, client: ClientSource, timeout_s: float, on_turn: OnTurn
     ) -> bool:
         """Queue a request that may not start, for at most half of its timeout.
 
@@ -55,7 +55,9 @@ class AdmissionGate:
         start = partial(_report_turn, ticket, client, on_turn)
         return self._enqueue(ticket, client, timeout_s, start)
 
-    async def wait_for_seats(self, ticket: Ticket, client: ClientSource, timeout_s: float) -> float:
+    async def wait_for_seats(
+        self, ticket: AdmissionTicket, client: ClientSource, timeout_s: float
+    ) -> float:
         """Like `enqueue`, for a request that runs in a task. Returns the seconds that it waited.
 
         The task asks `RequestWait.late_write_error` itself, when its write is about to start.
@@ -69,7 +71,11 @@ class AdmissionGate:
         return await turn if self._enqueue(ticket, client, timeout_s, start) else 0.0
 
     def _enqueue(
-        self, ticket: Ticket, client: ClientSource, timeout_s: float, start: Callable[[float], None]
+        self,
+        ticket: AdmissionTicket,
+        client: ClientSource,
+        timeout_s: float,
+        start: Callable[[float], None],
     ) -> bool:
         wait_s_max = timeout_s / 2
         if wait_s_max <= BEAT_S or has_input_ended(client):
@@ -81,13 +87,13 @@ class AdmissionGate:
         self.scheduler.enqueue(ticket, partial(self._end_wait, ticket, client, start))
         return True
 
-    def _start_now(self, ticket: Ticket) -> None:
+    def _start_now(self, ticket: AdmissionTicket) -> None:
         if ticket in ticket.workload.waiting:
             start = self.scheduler.take(ticket)
             start()
 
     def _end_wait(
-        self, ticket: Ticket, client: ClientSource, start: Callable[[float], None]
+        self, ticket: AdmissionTicket, client: ClientSource, start: Callable[[float], None]
     ) -> None:
         waited_s = self._loop.time() - ticket.queued_s
         self.record_delay(ticket.workload.name, waited_s)
@@ -126,5 +132,7 @@ class AdmissionGate:
             start()
 
 
-def _report_turn(ticket: Ticket, client: ClientSource, on_turn: OnTurn, waited_s: float) -> None:
+def _report_turn(
+    ticket: AdmissionTicket, client: ClientSource, on_turn: OnTurn, waited_s: float
+) -> None:
     on_turn(waited_s, wait_of(client).late_write_error() if ticket.is_write else None)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dynamo.api.client_source import ClientSource
 from dynamo.api.fairness.gate import AdmissionGate
 from dynamo.api.fairness.waits import has_input_ended, wait_of
-from dynamo.api.fairness.workloads import SEAT_BYTES, Ticket
+from dynamo.api.fairness.workloads import SEAT_BYTES, AdmissionTicket
 
 
 class KeyWindow:
@@ -19,7 +19,7 @@ class KeyWindow:
     def __init__(
         self,
         gate: AdmissionGate,
-        ticket: Ticket,
+        ticket: AdmissionTicket,
         client: ClientSource,
         key_count: int,
         timeout_s: float,

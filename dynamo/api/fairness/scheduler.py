@@ -26,10 +26,10 @@ from dynamo.api.fairness.workloads import (
     OPERATOR,
     SMALL,
     WINDOW_MIN,
+    AdmissionTicket,
     RequestKind,
-    Ticket,
-    Workload,
     WorkloadName,
+    WorkloadState,
 )
 
 WORKLOADS_MAX: Final = 256
@@ -65,13 +65,13 @@ class FairScheduler:
 
     def __init__(self, admission: AdmissionControl, *, is_fair: bool = True) -> None:
         """Without `is_fair`, no request waits, and all are rejected at the limit."""
-        self.workloads: dict[WorkloadName, Workload] = {}
+        self.workloads: dict[WorkloadName, WorkloadState] = {}
         self.is_queueing = is_fair
         self.on_seats_freed: Callable[[], None] = lambda: None
         self.on_queued: Callable[[], None] = lambda: None
         self.admission = admission
         self._is_fair = is_fair
-        self._queued_workloads: dict[Workload, None] = {}
+        self._queued_workloads: dict[WorkloadState, None] = {}
         self._busy_count = 0  # workloads with requests in flight
         self._active_count = 0  # workloads with `active_beats`
         self._small_requests = 0
@@ -104,7 +104,7 @@ class FairScheduler:
             return True
         return workload.in_flight - counted >= limit // sharing_count
 
-    def admit(self, name: WorkloadName, seats: int, is_write: bool) -> Ticket:
+    def admit(self, name: WorkloadName, seats: int, is_write: bool) -> AdmissionTicket:
         """Admit a request, which must be passed to `finish` later.
 
         Unless the ticket `may_start`, the caller must `enqueue` it.
@@ -127,12 +127,12 @@ class FairScheduler:
             if not workload.active_beats:
                 self._active_count += 1
             workload.active_beats += _BEATS_PER_REQUEST
-        ticket = Ticket(workload, seats, is_write)
+        ticket = AdmissionTicket(workload, seats, is_write)
         if seats:
             self.request_seats(ticket)
         return ticket
 
-    def set_weight(self, ticket: Ticket, weight: int, *, finished_keys: int = 0) -> None:
+    def set_weight(self, ticket: AdmissionTicket, weight: int, *, finished_keys: int = 0) -> None:
         """Count a multi-key request as `weight` requests, after some of its keys have finished."""
         change = weight - ticket.weight
         ticket.weight = weight
@@ -140,7 +140,7 @@ class FairScheduler:
         self.admission.count_ended(finished_keys)
         self.admission.count_started(finished_keys + change)
 
-    def finish(self, ticket: Ticket) -> None:
+    def finish(self, ticket: AdmissionTicket) -> None:
         """Release a request that has ended or was abandoned, even if it is still waiting."""
         workload = ticket.workload
         self.admission.in_flight -= ticket.weight
@@ -160,7 +160,7 @@ class FairScheduler:
         if workload.waiting:
             self.on_seats_freed()
 
-    def _leaves_work_behind(self, ticket: Ticket) -> bool:
+    def _leaves_work_behind(self, ticket: AdmissionTicket) -> bool:
         """Whether a finished large request should keep its seats for as long again.
 
         After a write's response, its last replica and the checkpoints are still at work. That only
@@ -174,18 +174,18 @@ class FairScheduler:
             return name
         return name[0], b"", b"", ""
 
-    def _add_workload(self, name: WorkloadName) -> Workload:
+    def _add_workload(self, name: WorkloadName) -> WorkloadState:
         name = self.tracked_name(name)
         kind = name[0]
         if name not in self.workloads:
-            self.workloads[name] = Workload(
+            self.workloads[name] = WorkloadState(
                 name, kind, _smallest_window(kind), last_beat=self._beat
             )
         return self.workloads[name]
 
     # -- seats -----------------------------------------------------------------------------------
 
-    def request_seats(self, ticket: Ticket, *, force: bool = False) -> None:
+    def request_seats(self, ticket: AdmissionTicket, *, force: bool = False) -> None:
         """Give a request its seats if they are free, and set `may_start` accordingly."""
         workload = ticket.workload
         ticket.may_start = force or (
@@ -199,11 +199,11 @@ class FairScheduler:
             ticket.expires_s = self._now_s + SEAT_S + ticket.seats * _EXTRA_S_PER_SEAT
             ticket.small_requests_before = self._small_requests
 
-    def is_limited(self, workload: Workload) -> bool:
+    def is_limited(self, workload: WorkloadState) -> bool:
         """Whether a workload must keep to its window, because another one is active."""
         return self.is_queueing and self._active_count > (1 if workload.active_beats else 0)
 
-    def _fits(self, ticket: Ticket) -> bool:
+    def _fits(self, ticket: AdmissionTicket) -> bool:
         workload = ticket.workload
         if not workload.seats or not self.is_limited(workload):
             return True
@@ -213,7 +213,7 @@ class FairScheduler:
             window = max(window, min(workload.requests // 3, _BATCH_SEATS_MAX))
         return workload.seats + ticket.seats <= window
 
-    def enqueue(self, ticket: Ticket, start: Callable[[], None]) -> None:
+    def enqueue(self, ticket: AdmissionTicket, start: Callable[[], None]) -> None:
         """Make a request wait, at most until its `due_s`. `start` is returned when it may run."""
         ticket.workload.waiting[ticket] = start
         self._queued_workloads[ticket.workload] = None
@@ -235,7 +235,7 @@ class FairScheduler:
                 if ticket.due_s <= next_beat_s and ticket in workload.waiting:
                     yield self.take(ticket)
 
-    def take(self, ticket: Ticket) -> Callable[[], None]:
+    def take(self, ticket: AdmissionTicket) -> Callable[[], None]:
         """Seat a waiting request regardless of its window, and return its start function."""
         self.request_seats(ticket, force=True)
         return ticket.workload.waiting.pop(ticket)
@@ -276,7 +276,7 @@ class FairScheduler:
             if workload.active_beats:
                 self._active_count += 1
 
-    def _expire_seats(self, workload: Workload) -> None:
+    def _expire_seats(self, workload: WorkloadState) -> None:
         expired = [ticket for ticket in workload.seated if ticket.expires_s <= self._now_s]
         for ticket in expired:
             del workload.seated[ticket]
@@ -285,7 +285,7 @@ class FairScheduler:
             # A client that waits for each response sends few requests while they are slow.
             workload.active_beats = max(workload.active_beats, _MEMORY_BEATS // 4)
 
-    def _adapt_window(self, workload: Workload) -> None:
+    def _adapt_window(self, workload: WorkloadState) -> None:
         is_congested = self._lag_s > _LAG_S_MAX
         if workload.kind is LARGE:
             # Large values stall the loop now and then, and leave it idle in between.

@@ -19,7 +19,7 @@ from typing import Final, Protocol
 from dynamo.api.fairness.delayed_writes import (
     CLIENT_PATIENCE_S,
     NOTICEABLE_DELAY_S,
-    Presence,
+    ClientPresence,
     may_write_start,
 )
 from dynamo.errors import Overloaded, RequestError
@@ -121,14 +121,14 @@ class RequestWait:
 
     # -- measurements ----------------------------------------------------------------------------
 
-    def observe_client(self) -> Presence:
+    def observe_client(self) -> ClientPresence:
         """What the node can see of the client now."""
         client = self._client
         transport = client.transport
         if transport is None:
-            return Presence.OPEN
+            return ClientPresence.OPEN
         if client.has_closed_at_once:
-            return Presence.ENDED  # a reset only shows that it does not read the responses
+            return ClientPresence.ENDED  # a reset only shows that it does not read the responses
         if has_input_ended(client):
             if (
                 client.descriptor >= 0
@@ -136,14 +136,14 @@ class RequestWait:
                 and is_reset(client.descriptor)
             ):
                 transport.abort()  # a reset is reported only once
-            return Presence.RESET if transport.is_closing() else Presence.ENDED
+            return ClientPresence.RESET if transport.is_closing() else ClientPresence.ENDED
         if client.is_body_arriving():
-            return Presence.OPEN  # the write is checked again after its last byte
+            return ClientPresence.OPEN  # the write is checked again after its last byte
         # The socket can be empty for a moment while input that was held back is still on its way.
         was_held_back = client.resumed_reading_s >= self._delayed_since_s
         if has_unread_input(client, transport) or (was_held_back and client.has_more_input()):
-            return Presence.UNKNOWN
-        return Presence.OPEN
+            return ClientPresence.UNKNOWN
+        return ClientPresence.OPEN
 
     @property
     def stalled_s(self) -> float:
@@ -300,7 +300,7 @@ def is_overwrite_wanted_after_read(client: WaitingClient, read_s: float) -> bool
     if client.check_write is not None:
         client.check_write()
     presence = (client.wait or RequestWait(client)).observe_client()
-    if presence is Presence.RESET:
+    if presence is ClientPresence.RESET:
         raise Overloaded(
             "the client closed its connection while the key was being read;"
             " send the write again, and keep the connection open until the response arrives"

@@ -45,11 +45,12 @@ WorkloadName: TypeAlias = tuple[RequestKind, bytes, bytes, str]
 """The kind, bucket type, bucket and user. The last three are empty if they are not known."""
 
 
-class Workload(Struct, eq=False):
+class WorkloadState(Struct, eq=False):
     """The requests of one workload on one node.
 
     Attributes:
-        in_flight: the total `Ticket.weight` of its requests, including those that are waiting.
+        in_flight: the total `AdmissionTicket.weight` of its requests, including those that are
+            waiting.
         requests: the number of these requests.
         seats: the seats that its requests occupy.
         window: how many seats it may occupy while another workload is active.
@@ -65,13 +66,13 @@ class Workload(Struct, eq=False):
     in_flight: int = 0
     requests: int = 0
     seats: int = 0
-    seated: dict["Ticket", None] = field(default_factory=dict)
-    waiting: OrderedDict["Ticket", Callable[[], None]] = field(default_factory=OrderedDict)
+    seated: dict["AdmissionTicket", None] = field(default_factory=dict)
+    waiting: OrderedDict["AdmissionTicket", Callable[[], None]] = field(default_factory=OrderedDict)
     active_beats: int = 0
     last_beat: int = 0
 
 
-class Ticket(Struct, eq=False):
+class AdmissionTicket(Struct, eq=False):
     """One admitted request.
 
     Attributes:
@@ -87,7 +88,7 @@ class Ticket(Struct, eq=False):
         small_requests_before: how many small requests the node had admitted when it was seated.
     """
 
-    workload: Workload
+    workload: WorkloadState
     seats: int
     is_write: bool
     weight: int = 1

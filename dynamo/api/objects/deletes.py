@@ -14,7 +14,7 @@ from dynamo.core.datatypes.operations import TouchObject
 from dynamo.core.encoding.codec import CounterContext, is_context_of_miss
 from dynamo.core.ids import Key
 from dynamo.core.objects.touches import make_touch_marker
-from dynamo.core.objects.write_plan import Write, read_needed
+from dynamo.core.objects.write_plan import ClientWrite, read_needed
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import (
@@ -54,7 +54,7 @@ class ObjectDeletes(ObjectWrites):
         if condition is not None:
             options = options_for_condition(options, properties, is_delete=True)
         properties.delete_quorums(options)  # refuses an invalid quorum
-        write = Write(
+        write = ClientWrite(
             key,
             Value(body=b"", content_type="", modified_at_ms=self._node.wall_ms(), deleted=True),
             None if context is None else context_for_key(key, context),
@@ -80,7 +80,7 @@ class ObjectDeletes(ObjectWrites):
         return await self._write_once(write, properties, scope, run, lambda *_: DeleteResult(True))
 
     async def _delete(
-        self, datatype: str, write: Write, properties: Properties, scope: RequestScope
+        self, datatype: str, write: ClientWrite, properties: Properties, scope: RequestScope
     ) -> DeleteResult:
         read, quorum = properties.delete_quorums(write.options)
         attempt = write.attempt

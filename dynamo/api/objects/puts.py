@@ -35,7 +35,7 @@ from dynamo.core.objects.plain_writes import (
     require_plain_writes_allowed,
 )
 from dynamo.core.objects.views import ObjectView, object_view_of
-from dynamo.core.objects.write_plan import PriorRead, Write, WritePlan, read_needed
+from dynamo.core.objects.write_plan import ClientWrite, PriorRead, WritePlan, read_needed
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.cancellations import may_have_taken_effect
@@ -78,7 +78,7 @@ class ObjectPuts(ObjectWrites):
         condition: Condition | None = None,
         attempt: Attempt | None = None,
     ) -> Work[PutResult]:
-        """Store a value, which replaces what `context` covers. `Write` describes the arguments.
+        """Store a value, which replaces what `context` covers. `ClientWrite` has the details.
 
         The value expires after the TTL of the request, or else of the bucket.
 
@@ -101,7 +101,7 @@ class ObjectPuts(ObjectWrites):
             )
         if condition is not None:
             options = options_for_condition(options, properties)
-        write = Write(
+        write = ClientWrite(
             key,
             value,
             None if context is None else context_for_key(key, context),
@@ -119,19 +119,21 @@ class ObjectPuts(ObjectWrites):
             return self._write_once(write, properties, scope, self._start, self._result_of_copy)
         return self._start(write, properties, scope)
 
-    def _start(self, write: Write, properties: Properties, scope: RequestScope) -> Work[PutResult]:
+    def _start(
+        self, write: ClientWrite, properties: Properties, scope: RequestScope
+    ) -> Work[PutResult]:
         if write.options.keep is not None:
             return self._put_keeping(write, properties, scope)
         if (need := read_needed(write, properties)) is None:
             return self._send(write, WritePlan(write.attempt), properties, scope)
         return self._put(write, properties, need, scope)
 
-    def _result_of_copy(self, write: Write, view: ObjectView, own: Value) -> PutResult:
+    def _result_of_copy(self, write: ClientWrite, view: ObjectView, own: Value) -> PutResult:
         left_ms = self._ttl_left_ms(own.expires_at_ms)
         return PutResult(view if write.return_object else None, left_ms)
 
     def _put_keeping(
-        self, write: Write, properties: Properties, scope: RequestScope
+        self, write: ClientWrite, properties: Properties, scope: RequestScope
     ) -> Work[PutResult]:
         """Put a value that keeps attributes, preferably from its coordinator's copy of the key."""
         is_conditional = write.condition is not None or properties.consistent
@@ -142,7 +144,11 @@ class ObjectPuts(ObjectWrites):
         return self._read_if_coordinator_lacks_versions(write, properties, need, scope)
 
     async def _read_if_coordinator_lacks_versions(
-        self, write: Write, properties: Properties, need: PriorRead | None, scope: RequestScope
+        self,
+        write: ClientWrite,
+        properties: Properties,
+        need: PriorRead | None,
+        scope: RequestScope,
     ) -> PutResult:
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + scope.timeout_s
@@ -152,7 +158,11 @@ class ObjectPuts(ObjectWrites):
         return await self._put(write, properties, need, scope.with_timeout(deadline_s - clock_s()))
 
     def _put(
-        self, write: Write, properties: Properties, need: PriorRead | None, scope: RequestScope
+        self,
+        write: ClientWrite,
+        properties: Properties,
+        need: PriorRead | None,
+        scope: RequestScope,
     ) -> Work[PutResult]:
         if need is None:
             return self._send(write, WritePlan(write.attempt), properties, scope)
@@ -160,13 +170,13 @@ class ObjectPuts(ObjectWrites):
         return self._read_then_send(write, properties, need, scope)
 
     async def _read_then_send(
-        self, write: Write, properties: Properties, need: PriorRead, scope: RequestScope
+        self, write: ClientWrite, properties: Properties, need: PriorRead, scope: RequestScope
     ) -> PutResult:
         plan, scope = await self._read_and_plan(write, properties, need, scope)
         return await self._send(write, plan, self._properties(*write.key[:2]), scope)
 
     def _send(
-        self, write: Write, plan: WritePlan, properties: Properties, scope: RequestScope
+        self, write: ClientWrite, plan: WritePlan, properties: Properties, scope: RequestScope
     ) -> Work[PutResult]:
         quorum = properties.write_quorum(write.options)
         value = write.value
@@ -210,7 +220,7 @@ class ObjectPuts(ObjectWrites):
         return request
 
     def _keep_from_read(
-        self, write: Write, value: Value, keep: Keep, view: ObjectView, properties: Properties
+        self, write: ClientWrite, value: Value, keep: Keep, view: ObjectView, properties: Properties
     ) -> KeptValue:
         """Give a value the attributes that the read before its write has found.
 
@@ -245,7 +255,7 @@ class ObjectPuts(ObjectWrites):
 
     def _send_conditional(
         self,
-        write: Write,
+        write: ClientWrite,
         value: Value,
         keep: Keep | None,
         attempt: Attempt | None,

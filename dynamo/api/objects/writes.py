@@ -23,9 +23,9 @@ from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.objects.write_plan import (
+    ClientWrite,
     PriorRead,
     PriorReadResult,
-    Write,
     WritePlan,
     plan_write,
     require_condition_holds,
@@ -72,11 +72,11 @@ class ObjectWrites(ObjectReads):
 
     async def _write_once(
         self,
-        write: Write,
+        write: ClientWrite,
         properties: Properties,
         scope: RequestScope,
-        run: Callable[[Write, Properties, RequestScope], Work[_T]],
-        result_from: Callable[[Write, ObjectView, Value], _T],
+        run: Callable[[ClientWrite, Properties, RequestScope], Work[_T]],
+        result_from: Callable[[ClientWrite, ObjectView, Value], _T],
     ) -> _T:
         """Run a write with an idempotency key in an ordinary bucket.
 
@@ -105,7 +105,7 @@ class ObjectWrites(ObjectReads):
         return not properties.consistent and self._coordinator.late_attempts.needs_record(attempt)
 
     async def _read_and_plan(
-        self, write: Write, properties: Properties, need: PriorRead, scope: RequestScope
+        self, write: ClientWrite, properties: Properties, need: PriorRead, scope: RequestScope
     ) -> tuple[WritePlan, RequestScope]:
         """Read a write's key. Returns the plan for the write, and its remaining scope."""
         clock_s = asyncio.get_running_loop().time
@@ -143,7 +143,7 @@ class ObjectWrites(ObjectReads):
 
     def _make_replace_request(
         self,
-        write: Write,
+        write: ClientWrite,
         value: Value,
         attempt: Attempt | None,
         properties: Properties,

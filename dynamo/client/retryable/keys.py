@@ -16,7 +16,7 @@ _COUNTER_BITS = 12
 
 
 @dataclass(slots=True)
-class Lane:
+class RetryLane:
     """A lane's part of the UUID, and the time and counter of its latest write."""
 
     suffix: str
@@ -37,24 +37,24 @@ class IdempotencyKeys:
         self._now_s = now_s
         self._random_bytes = random_bytes
         self._offset_ms = 0.0
-        self._idle: list[Lane] = []
+        self._idle: list[RetryLane] = []
 
     def set_time(self, cluster_ms: int) -> None:
         """Record the cluster time that a node has just reported."""
         self._offset_ms = cluster_ms - self._now_s() * 1000
 
-    def acquire(self, *, is_new: bool = False) -> Lane:
+    def acquire(self, *, is_new: bool = False) -> RetryLane:
         """Reserve a lane, and advance it to its next key."""
         if self._idle and not is_new:
             lane = self._idle.pop()
         else:
             digits = f"{0b10 << 62 | int.from_bytes(self._random_bytes(8)) >> 2:x}"
-            lane = Lane(f"{digits[:4]}-{digits[4:]}")
+            lane = RetryLane(f"{digits[:4]}-{digits[4:]}")
         now_ms = int(self._now_s() * 1000 + self._offset_ms)
         lane.sequence = max(lane.sequence + 1, now_ms << _COUNTER_BITS)
         return lane
 
-    def release(self, lane: Lane) -> None:
+    def release(self, lane: RetryLane) -> None:
         """Allow another write to use the lane."""
         if len(self._idle) < LANES_MAX:
             self._idle.append(lane)

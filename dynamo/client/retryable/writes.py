@@ -20,7 +20,7 @@ from dynamo.client.errors import NoAnswer
 from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.requests import ClientRequest, RetryState
 from dynamo.client.retryable.attempts import overdue_answers, time_of_rejection
-from dynamo.client.retryable.keys import IdempotencyKeys, Lane
+from dynamo.client.retryable.keys import IdempotencyKeys, RetryLane
 from dynamo.client.retryable.support import RetryMode, RetryModes, Send
 from dynamo.core.ids import Bucket
 from dynamo.core.support.backoff import next_backoff_s
@@ -89,7 +89,7 @@ class WriteRetrier:
             raise
 
     async def _send_with_key(
-        self, request: ClientRequest, lane: Lane, retry: RetryState, deadline_s: float
+        self, request: ClientRequest, lane: RetryLane, retry: RetryState, deadline_s: float
     ) -> HttpAnswer:
         """Return the response that describes all attempts with one idempotency key, or raise."""
         cluster_ms = None

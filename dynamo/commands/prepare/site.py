@@ -30,14 +30,14 @@ _LABEL: Final = r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?"
 _HOST_NAME: Final = re.compile(rf"(?=.{{1,253}}\Z)({_LABEL}\.)*(?!\d+\Z){_LABEL}")
 
 
-class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class SiteMachine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Where one or more nodes run. `zone` is empty in a cluster without zones."""
 
     host: str
     zone: str = ""
 
 
-class Process(NamedTuple):
+class SiteNode(NamedTuple):
     """One node of a machine. `number` counts from 1."""
 
     node_id: str
@@ -66,7 +66,7 @@ class PreparedCluster(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 
     name: str
     fixed: dict[str, Annotated[int, msgspec.Meta(ge=1)]]
-    nodes: dict[str, Machine] = {}
+    nodes: dict[str, SiteMachine] = {}
     named: Annotated[int, msgspec.Meta(le=100_000)] = 0
     balancers: tuple[str, ...] = ()
     digests: dict[str, str] = {}
@@ -79,10 +79,10 @@ class PreparedCluster(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         return self.processes.get(machine, 1)
 
     @property
-    def members(self) -> list[Process]:
+    def members(self) -> list[SiteNode]:
         """All nodes. The machines alternate, so a retry on the next node avoids a dead machine."""
         processes = [
-            Process(process_node_id(name, number), machine.host, number)
+            SiteNode(process_node_id(name, number), machine.host, number)
             for name, machine in self.nodes.items()
             for number in range(1, self.process_count(name) + 1)
         ]
@@ -103,7 +103,7 @@ class PrepareArguments(NamedTuple):
     lower than before only with `may_reduce`.
     """
 
-    machines: Sequence[Machine] = ()
+    machines: Sequence[SiteMachine] = ()
     balancers: Sequence[str] = ()
     without: Sequence[str] = ()
     fixed: Mapping[str, int] = {}
@@ -128,7 +128,7 @@ def parse_host(text: str) -> str:
     return name
 
 
-def parse_machine(text: str) -> Machine:
+def parse_machine(text: str) -> SiteMachine:
     """Parse `HOST` or `HOST=ZONE`. Raises `ConfigError`."""
     host, equals, zone = text.partition("=")
     if equals and not re.fullmatch(r"[\w-]{1,64}", zone, re.ASCII):
@@ -136,7 +136,7 @@ def parse_machine(text: str) -> Machine:
             f"expected HOST=ZONE, such as 10.0.0.1=rack1, got {text!r:.80}; a zone may contain"
             " only letters, digits, _ and -, and nodes are named n1, n2, ... automatically"
         )
-    return Machine(parse_host(host), zone)
+    return SiteMachine(parse_host(host), zone)
 
 
 def validate_deployment(site: PreparedCluster) -> PreparedCluster:
@@ -158,7 +158,7 @@ def validate_deployment(site: PreparedCluster) -> PreparedCluster:
     nodes = {
         node: parse_machine(f"{machine.host}={machine.zone}")
         if machine.zone
-        else Machine(parse_host(machine.host))
+        else SiteMachine(parse_host(machine.host))
         for node, machine in site.nodes.items()
     }
     return replace(site, nodes=nodes, balancers=tuple(map(parse_host, site.balancers)))
@@ -271,7 +271,7 @@ def _retired_processes(site: PreparedCluster, without: Sequence[str]) -> tuple[s
 
 
 def _process_counts(
-    before: PreparedCluster, machines: Mapping[str, Machine], wish: PrepareArguments
+    before: PreparedCluster, machines: Mapping[str, SiteMachine], wish: PrepareArguments
 ) -> dict[str, int]:
     """The counts after this run. By default, a new machine has that of the newest existing one."""
     listed_hosts = {machine.host for machine in wish.machines}

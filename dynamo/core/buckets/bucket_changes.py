@@ -22,7 +22,13 @@ import msgpack
 import msgspec
 
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, decode_fact_body, to_json_text
-from dynamo.core.cluster.facts import NAME_BYTES_MAX, PROPERTIES, Fact, Revision, decode_revision
+from dynamo.core.cluster.facts import (
+    NAME_BYTES_MAX,
+    PROPERTIES,
+    Fact,
+    RecordRevision,
+    decode_revision,
+)
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, Bucket, NodeId
 from dynamo.errors import CodecError
 
@@ -47,7 +53,7 @@ class PropertyValue(NamedTuple):
     exist only after a node has lost its disk, and the greater value wins then.
     """
 
-    revision: Revision
+    revision: RecordRevision
     value: bytes
 
 
@@ -60,16 +66,16 @@ class BucketChanges:
         settings: by property name, as JSON text.
     """
 
-    reset: Revision
+    reset: RecordRevision
     settings: Mapping[bytes, PropertyValue]
 
     @property
-    def revisions(self) -> list[Revision]:
+    def revisions(self) -> list[RecordRevision]:
         """The distinct revisions of the settings, oldest first."""
         return sorted({setting.revision for setting in self.settings.values()})
 
     @property
-    def latest_revision(self) -> Revision:
+    def latest_revision(self) -> RecordRevision:
         """The revision of the last change or reset."""
         return max([self.reset, *self.revisions])
 
@@ -97,7 +103,7 @@ class BucketChanges:
         Raises:
             BadRequest: a value cannot be written as JSON.
         """
-        revision = Revision(self.latest_revision.number + 1, by)
+        revision = RecordRevision(self.latest_revision.number + 1, by)
         changed = {
             to_json_text(name): PropertyValue(revision, to_json_text(value))
             for name, value in given.items()
@@ -106,7 +112,7 @@ class BucketChanges:
 
     def after_reset(self, by: NodeId) -> "BucketChanges":
         """The state after the node `by` resets the bucket: no properties, and a newer revision."""
-        return BucketChanges(reset=Revision(self.latest_revision.number + 1, by), settings={})
+        return BucketChanges(reset=RecordRevision(self.latest_revision.number + 1, by), settings={})
 
     def join(self, other: "BucketChanges") -> "BucketChanges":
         """Merge both, keeping each property's latest value.
@@ -120,7 +126,7 @@ class BucketChanges:
             other.reset
         )
 
-    def without_changes_before(self, reset: Revision) -> "BucketChanges":
+    def without_changes_before(self, reset: RecordRevision) -> "BucketChanges":
         """A copy without the properties that were set before the revision `reset`."""
         latest = max(self.reset, reset)
         kept = {name: made for name, made in self.settings.items() if made.revision >= latest}
@@ -129,7 +135,7 @@ class BucketChanges:
 
 def empty_bucket_changes(by: NodeId) -> BucketChanges:
     """An empty `BucketChanges`, for a bucket whose properties were never changed."""
-    return BucketChanges(reset=Revision(0, by), settings={})
+    return BucketChanges(reset=RecordRevision(0, by), settings={})
 
 
 # -- facts ---------------------------------------------------------------------------------------
@@ -141,7 +147,7 @@ def encode_changes(bucket: Bucket, changes: BucketChanges) -> Fact:
 
 
 def _fact(name: bytes, changes: BucketChanges) -> Fact:
-    since: dict[Revision, dict[bytes, bytes]] = defaultdict(dict)
+    since: dict[RecordRevision, dict[bytes, bytes]] = defaultdict(dict)
     for property_name, (revision, value) in sorted(changes.settings.items()):
         since[revision][property_name] = value
     body = [changes.reset, *((*revision, since[revision]) for revision in sorted(since))]
@@ -179,7 +185,7 @@ def is_reset(version: bytes, body: bytes) -> bool:
     return not decode_changes(Fact(PROPERTIES, version, body)).settings
 
 
-def _decode_replacement(body: bytes, revision: Revision) -> BucketChanges:
+def _decode_replacement(body: bytes, revision: RecordRevision) -> BucketChanges:
     settings = {
         to_json_text(name): PropertyValue(revision, to_json_text(value))
         for name, value in decode_fact_body(body).items()
@@ -198,8 +204,8 @@ def _unpack_changes(body: bytes) -> BucketChanges:
     return BucketChanges(reset=_revision(*decode(reset, type=tuple[int, str])), settings=settings)
 
 
-def _revision(number: int, by: str) -> Revision:
-    return decode_revision(Revision(number, NodeId(by)).encode())
+def _revision(number: int, by: str) -> RecordRevision:
+    return decode_revision(RecordRevision(number, NodeId(by)).encode())
 
 
 def merge_bucket_change_facts(first: Fact, second: Fact) -> Fact:
@@ -211,7 +217,7 @@ def merge_bucket_change_facts(first: Fact, second: Fact) -> Fact:
     changes = decode_changes(first).join(decode_changes(second))
     fact = _fact(first.name, changes)
     while len(fact.body) > JOINED_BYTES_MAX:
-        after_all = Revision(changes.latest_revision.number + 1, changes.latest_revision.by)
+        after_all = RecordRevision(changes.latest_revision.number + 1, changes.latest_revision.by)
         revisions = [*changes.revisions, after_all]
         changes = changes.without_changes_before(revisions[len(revisions) // 2])
         fact = _fact(first.name, changes)

@@ -24,7 +24,7 @@ from dynamo.core.buckets.property_rules import (
     with_type_defaults,
 )
 from dynamo.core.cluster.fact_json import decode_fact_body, encode_fact_body
-from dynamo.core.cluster.facts import TYPE, Fact, Revision, decode_revision
+from dynamo.core.cluster.facts import TYPE, Fact, RecordRevision, decode_revision
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, DEFAULT_BUCKET_TYPE, NodeId, is_node_id
 from dynamo.errors import BadRequest, CodecError
 
@@ -72,9 +72,9 @@ class BucketType:
         return {**properties, "active": has_buckets, "claimant": self.claimant}
 
     @property
-    def first_revision(self) -> Revision:
+    def first_revision(self) -> RecordRevision:
         """Property changes with a lower revision were made to a removed definition."""
-        return Revision(self.removals * _REVISIONS_PER_DEFINITION, self.claimant)
+        return RecordRevision(self.removals * _REVISIONS_PER_DEFINITION, self.claimant)
 
     def as_active(self) -> "BucketType":
         """The same type, active."""
@@ -127,7 +127,7 @@ def encode_type(made: BucketType, by: NodeId, before: Fact | None) -> Fact:
     if made.group_separator:
         document["grouped"] = True
     body = encode_fact_body(document, "bucket type properties")
-    version = _version_prefix(made) + Revision(number + 1, by).encode()
+    version = _version_prefix(made) + RecordRevision(number + 1, by).encode()
     return Fact(type_fact_name(made.name), version, body)
 
 
@@ -184,7 +184,7 @@ def _version_prefix(made: BucketType) -> bytes:
     return _LATER_CYCLE.pack(2, made.cycle, 2 if made.active else 1)
 
 
-def _revision(version: bytes) -> Revision:
+def _revision(version: bytes) -> RecordRevision:
     """Decode the revision in a bucket type's fact version."""
     if version[:1] not in (b"\0", b"\1", b"\2"):
         raise CodecError("bucket type record version must start with 0, 1 or 2")

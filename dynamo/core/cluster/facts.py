@@ -79,7 +79,7 @@ _COUNTER_BYTES = 6
 _COUNTER_MAX = 2**47  # limit for revisions from peers; leaves room to increment them
 
 
-class Revision(NamedTuple):
+class RecordRevision(NamedTuple):
     """The version of a fact that any node may change: the number of changes, and who made the last.
 
     Concurrent changes on two nodes produce different revisions, so all nodes pick the same winner.
@@ -93,8 +93,8 @@ class Revision(NamedTuple):
         return self.number.to_bytes(_COUNTER_BYTES, "big") + self.by.encode()
 
 
-def decode_revision(version: bytes) -> Revision:
-    """The inverse of `Revision.encode`.
+def decode_revision(version: bytes) -> RecordRevision:
+    """The inverse of `RecordRevision.encode`.
 
     Raises:
         CodecError: not a number followed by a node's name.
@@ -103,7 +103,7 @@ def decode_revision(version: bytes) -> Revision:
     by = version[_COUNTER_BYTES:].decode("ascii", "replace")
     if not is_node_id(by) or number > _COUNTER_MAX:
         raise CodecError("a revision must consist of a number and a node ID")
-    return Revision(number, NodeId(by))
+    return RecordRevision(number, NodeId(by))
 
 
 def encode_fact(fact: Fact) -> bytes:

@@ -30,7 +30,7 @@ from dynamo.core.versioning.siblings import Context
 from dynamo.errors import AttemptRejected, BadRequest
 
 
-class Write(Struct, gc=False):
+class ClientWrite(Struct, gc=False):
     """A put or delete as its client sent it.
 
     Attributes:
@@ -83,7 +83,7 @@ class WritePlan(Struct, gc=False):
 
 
 def read_needed(
-    write: Write, properties: Properties, *, keeps_attributes: bool = False
+    write: ClientWrite, properties: Properties, *, keeps_attributes: bool = False
 ) -> PriorRead | None:
     """The read that must precede a write; None if it can be sent at once."""
     checks_datatype = write.value.content_type == RENDERED_COUNTER and (
@@ -107,7 +107,7 @@ def read_needed(
     return None
 
 
-def _relies_on_date(write: Write, condition: Condition, properties: Properties) -> bool:
+def _relies_on_date(write: ClientWrite, condition: Condition, properties: Properties) -> bool:
     """Whether only a date keeps a write from replacing a value that its client has not seen."""
     return (
         condition.if_unmodified_since_s is not None
@@ -118,7 +118,7 @@ def _relies_on_date(write: Write, condition: Condition, properties: Properties) 
     )
 
 
-def _require_date_is_decisive(write: Write, condition: Condition, view: ObjectView) -> None:
+def _require_date_is_decisive(write: ClientWrite, condition: Condition, view: ObjectView) -> None:
     """Refuse a date in the second of the key's last write, which may have had several writes."""
     if write.attempt is not None and may_have_taken_effect(view.state, write.attempt.alias):
         return
@@ -131,7 +131,7 @@ def _require_date_is_decisive(write: Write, condition: Condition, view: ObjectVi
 
 
 def plan_write(
-    write: Write, properties: Properties, need: PriorRead, seen: PriorReadResult
+    write: ClientWrite, properties: Properties, need: PriorRead, seen: PriorReadResult
 ) -> WritePlan:
     """Check a write against its read.
 
@@ -161,7 +161,7 @@ def plan_write(
     return plan
 
 
-def stored_copy(write: Write, attempt: Attempt, view: ObjectView) -> Value | None:
+def stored_copy(write: ClientWrite, attempt: Attempt, view: ObjectView) -> Value | None:
     """The value or tombstone of a write's earlier copy or attempt, if its key still shows it."""
     earlier = earlier_attempts(view.state, attempt.alias)
     content = write.value.deleted, write.value.body  # a client may have reused the idempotency key

@@ -11,7 +11,7 @@ OVERLOAD_RETRIES_MAX: Final = 2
 LARGE_OVERLOAD_RETRIES_MAX: Final = 8
 
 
-class Failure(enum.Enum):
+class ReplicaFailure(enum.Enum):
     """Why a replica has not stored a write."""
 
     INVALID = "it rejected the write as invalid, as any other node would"
@@ -32,7 +32,7 @@ class QuorumState(enum.Enum):
     REPORTED = "the client already has its response"
 
 
-class Action(enum.Enum):
+class FailureAction(enum.Enum):
     """What the coordinator does about a failed replica."""
 
     RETRY = "send the write to the same node again"
@@ -46,7 +46,7 @@ class Action(enum.Enum):
 
 
 def choose_action(
-    failure: Failure,
+    failure: ReplicaFailure,
     quorum: QuorumState,
     *,
     is_stand_in: bool,
@@ -55,7 +55,7 @@ def choose_action(
     retries: int,
     has_time: bool,
     is_large: bool = False,
-) -> Action:
+) -> FailureAction:
     """Decide how a write continues after a replica has failed.
 
     Args:
@@ -71,34 +71,38 @@ def choose_action(
     """
     is_pending = quorum is not QuorumState.REPORTED
     match failure:
-        case Failure.NEWER_PLACEMENT if is_pending:
-            return Action.RESTART
-        case _ if failure is Failure.INVALID or not has_time:
-            return Action.NONE
-        case Failure.NEWER_PLACEMENT:
+        case ReplicaFailure.NEWER_PLACEMENT if is_pending:
+            return FailureAction.RESTART
+        case _ if failure is ReplicaFailure.INVALID or not has_time:
+            return FailureAction.NONE
+        case ReplicaFailure.NEWER_PLACEMENT:
             # New replicas copy the write from the old ones, but a node in both sets copies nothing.
-            return Action.RESEND_UNCOUNTED
-        case Failure.EVICTING if retries < EVICTION_RETRIES_MAX:
-            return Action.RETRY
-        case Failure.CATCHING_UP if is_pending and not is_stand_in:
-            return Action.RETRY
-        case Failure.OVERLOADED if is_pending and is_stand_in and retries < OVERLOAD_RETRIES_MAX:
+            return FailureAction.RESEND_UNCOUNTED
+        case ReplicaFailure.EVICTING if retries < EVICTION_RETRIES_MAX:
+            return FailureAction.RETRY
+        case ReplicaFailure.CATCHING_UP if is_pending and not is_stand_in:
+            return FailureAction.RETRY
+        case ReplicaFailure.OVERLOADED if (
+            is_pending and is_stand_in and retries < OVERLOAD_RETRIES_MAX
+        ):
             # Hints may fill only half of a write queue, so a short burst can overload a stand-in.
-            return Action.RETRY
-        case Failure.OVERLOADED if (
+            return FailureAction.RETRY
+        case ReplicaFailure.OVERLOADED if (
             is_large and quorum is QuorumState.SHORT and retries < LARGE_OVERLOAD_RETRIES_MAX
         ):
-            return Action.RETRY
+            return FailureAction.RETRY
         case _ if is_covered:
-            return Action.NONE
-        case Failure.STRAGGLING if quorum is not QuorumState.SHORT:
-            return Action.NONE
-        case Failure.STRAGGLING if needs_primaries:
-            return Action.NONE if is_stand_in else Action.RELAY
-        case Failure.STRAGGLING:
-            return Action.HEDGE
-        case Failure.OVERLOADED | Failure.OLDER_PLACEMENT if quorum is not QuorumState.SHORT:
+            return FailureAction.NONE
+        case ReplicaFailure.STRAGGLING if quorum is not QuorumState.SHORT:
+            return FailureAction.NONE
+        case ReplicaFailure.STRAGGLING if needs_primaries:
+            return FailureAction.NONE if is_stand_in else FailureAction.RELAY
+        case ReplicaFailure.STRAGGLING:
+            return FailureAction.HEDGE
+        case ReplicaFailure.OVERLOADED | ReplicaFailure.OLDER_PLACEMENT if (
+            quorum is not QuorumState.SHORT
+        ):
             # A stand-in adds work, and reads do not ask it while its primary is reachable.
-            return Action.KEEP_HINT
+            return FailureAction.KEEP_HINT
         case _:
-            return Action.USE_STAND_IN
+            return FailureAction.USE_STAND_IN

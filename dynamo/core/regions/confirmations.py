@@ -20,7 +20,7 @@ from typing import NamedTuple
 from dynamo.core.datatypes.updates import SETTLED_MS
 
 
-class Receipt(NamedTuple):
+class DeliveryReport(NamedTuple):
     """A region's report, at its time `at_ms`, that it has all writes from before `received_ms`."""
 
     at_ms: int
@@ -39,9 +39,9 @@ class RegionConfirmation:
 
     confirmed_ms: int = 0
     stragglers_ms: int = 0
-    pending: Receipt | None = None
+    pending: DeliveryReport | None = None
 
-    def record(self, receipt: Receipt, delivered_ms: int, stragglers_ms: int) -> None:
+    def record(self, receipt: DeliveryReport, delivered_ms: int, stragglers_ms: int) -> None:
         """Apply a ping reply, by which the region's writes before `delivered_ms` have arrived."""
         self.stragglers_ms = stragglers_ms
         pending = self.pending

@@ -9,47 +9,47 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from dynamo.core.reports.health_summary import Condition, Finding
+from dynamo.core.reports.health_summary import Finding, FindingKind
 
-_NETWORK_FAULTS: Final = (Condition.UNREACHABLE, Condition.LINKS_DOWN)
-_DISK_FAULTS: Final = (Condition.DISK_FULL, Condition.DISK_FAILING, Condition.DISK_STALLED)
-_DELAYS: Final = (Condition.SLOW_DISK, Condition.SLOW_LINK)
+_NETWORK_FAULTS: Final = (FindingKind.UNREACHABLE, FindingKind.LINKS_DOWN)
+_DISK_FAULTS: Final = (FindingKind.DISK_FULL, FindingKind.DISK_FAILING, FindingKind.DISK_STALLED)
+_DELAYS: Final = (FindingKind.SLOW_DISK, FindingKind.SLOW_LINK)
 
-CAUSES: Final[Mapping[str, Sequence[Condition]]] = {
-    Condition.UNREACHABLE: (Condition.ADDRESS_CONFLICT,),
-    Condition.ONE_MACHINE_LEFT: (Condition.UNREACHABLE,),
-    Condition.DISK_FAILING: (Condition.DISK_FULL, Condition.DISK_NEARLY_FULL),
-    Condition.SLOW_DISK: (Condition.DISK_STALLED,),
-    Condition.LAGGING: (*_DISK_FAULTS, *_DELAYS),
-    Condition.SLOW: (*_DELAYS, Condition.LAGGING, Condition.OVERLOAD, Condition.SATURATED),
-    Condition.SATURATED: (Condition.OVERLOAD,),
-    Condition.CLOCK_SKEW: (Condition.CLOCKS_SPLIT,),
-    Condition.HINTS_REJECTED: (*_NETWORK_FAULTS, Condition.DISK_FULL),
-    Condition.HINTS_BLOCKED: (*_DISK_FAULTS, Condition.LINKS_DOWN),
-    Condition.COLLECTION_BLOCKED: _NETWORK_FAULTS,
-    Condition.TRANSACTIONS_BLOCKED: (*_NETWORK_FAULTS, *_DISK_FAULTS),
-    Condition.REBUILD_BLOCKED: _NETWORK_FAULTS,
-    Condition.REBALANCE_BLOCKED: (*_NETWORK_FAULTS, *_DISK_FAULTS),
-    Condition.QUORUMS_UNAVAILABLE: (
+CAUSES: Final[Mapping[str, Sequence[FindingKind]]] = {
+    FindingKind.UNREACHABLE: (FindingKind.ADDRESS_CONFLICT,),
+    FindingKind.ONE_MACHINE_LEFT: (FindingKind.UNREACHABLE,),
+    FindingKind.DISK_FAILING: (FindingKind.DISK_FULL, FindingKind.DISK_NEARLY_FULL),
+    FindingKind.SLOW_DISK: (FindingKind.DISK_STALLED,),
+    FindingKind.LAGGING: (*_DISK_FAULTS, *_DELAYS),
+    FindingKind.SLOW: (*_DELAYS, FindingKind.LAGGING, FindingKind.OVERLOAD, FindingKind.SATURATED),
+    FindingKind.SATURATED: (FindingKind.OVERLOAD,),
+    FindingKind.CLOCK_SKEW: (FindingKind.CLOCKS_SPLIT,),
+    FindingKind.HINTS_REJECTED: (*_NETWORK_FAULTS, FindingKind.DISK_FULL),
+    FindingKind.HINTS_BLOCKED: (*_DISK_FAULTS, FindingKind.LINKS_DOWN),
+    FindingKind.COLLECTION_BLOCKED: _NETWORK_FAULTS,
+    FindingKind.TRANSACTIONS_BLOCKED: (*_NETWORK_FAULTS, *_DISK_FAULTS),
+    FindingKind.REBUILD_BLOCKED: _NETWORK_FAULTS,
+    FindingKind.REBALANCE_BLOCKED: (*_NETWORK_FAULTS, *_DISK_FAULTS),
+    FindingKind.QUORUMS_UNAVAILABLE: (
         *_NETWORK_FAULTS,
-        Condition.DISK_FULL,
-        Condition.REPLICAS_MISSING,
+        FindingKind.DISK_FULL,
+        FindingKind.REPLICAS_MISSING,
     ),
-    Condition.QUORUM_FAILURES: (
-        Condition.QUORUMS_UNAVAILABLE,
+    FindingKind.QUORUM_FAILURES: (
+        FindingKind.QUORUMS_UNAVAILABLE,
         *_NETWORK_FAULTS,
         *_DISK_FAULTS,
-        Condition.CLOCKS_SPLIT,
-        Condition.LAGGING,
-        Condition.OVERLOAD,
+        FindingKind.CLOCKS_SPLIT,
+        FindingKind.LAGGING,
+        FindingKind.OVERLOAD,
     ),
-    Condition.OTHER_FAILURES: (
-        Condition.CLOCKS_SPLIT,
-        Condition.NOT_SERVING,
-        Condition.QUORUMS_UNAVAILABLE,
+    FindingKind.OTHER_FAILURES: (
+        FindingKind.CLOCKS_SPLIT,
+        FindingKind.NOT_SERVING,
+        FindingKind.QUORUMS_UNAVAILABLE,
         *_NETWORK_FAULTS,
-        Condition.DISK_FULL,
-        Condition.OVERLOAD,
+        FindingKind.DISK_FULL,
+        FindingKind.OVERLOAD,
     ),
 }
 """The possible causes of each condition, most likely first. The table has no cycles."""

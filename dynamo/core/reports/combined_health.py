@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.health_summary import Condition, Finding, Severity
+from dynamo.core.reports.health_summary import Finding, FindingKind, Severity
 from dynamo.core.reports.node_health import NodeHealth
 from dynamo.core.reports.reachability import Reachability, Side, name_order
 from dynamo.core.reports.stale_reads import stale_reads_in_cluster
@@ -19,11 +19,11 @@ from dynamo.core.reports.wording import list_nodes, pronoun_for, subject_and_ver
 
 _NAMED_MAX: Final = 8
 
-_NETWORK_FAULTS: Final = (Condition.UNREACHABLE, Condition.LINKS_DOWN)
+_NETWORK_FAULTS: Final = (FindingKind.UNREACHABLE, FindingKind.LINKS_DOWN)
 _LISTED_CONSEQUENCES: Final = (
-    Condition.HINTS_REJECTED,
-    Condition.REBUILD_BLOCKED,
-    Condition.REBALANCE_BLOCKED,
+    FindingKind.HINTS_REJECTED,
+    FindingKind.REBUILD_BLOCKED,
+    FindingKind.REBALANCE_BLOCKED,
 )
 """The consequences of a network fault that `describe_service` does not cover."""
 
@@ -118,7 +118,7 @@ def _combined_verdict(reachability: Reachability, largest: Verdict) -> Verdict:
         can_wait=worst.can_wait,
         to_do=to_do,
         presses=worst.presses,
-        condition=Condition.LINKS_DOWN.value,
+        condition=FindingKind.LINKS_DOWN.value,
         nodes=tuple(sorted([*connected, *missing])),
         clients=" ".join(map(describe_service, reachability.sides)),
         also=_other_findings(reachability.sides, to_do),
@@ -154,7 +154,7 @@ def _other_findings(sides: Sequence[Side], to_do: str) -> list[Finding]:
             if finding.caused_by not in _NETWORK_FAULTS:
                 independent.append(located)
             elif finding.condition in _LISTED_CONSEQUENCES:
-                cause = Condition.LINKS_DOWN.value
+                cause = FindingKind.LINKS_DOWN.value
                 consequences.append(replace(located, caused_by=cause, to_do=to_do))
     return [*consequences, *independent]
 

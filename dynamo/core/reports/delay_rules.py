@@ -6,7 +6,7 @@ from typing import Final
 
 from dynamo.core.cluster.lag import DELAY_RATIO_MAX
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
+from dynamo.core.reports.health_summary import Finding, FindingKind, HealthSummary, Severity
 from dynamo.core.reports.node_health import NOTABLE_DELAY_MS
 from dynamo.core.reports.node_rules import is_slow
 from dynamo.core.reports.wording import list_nodes
@@ -34,7 +34,7 @@ def slow_disk_findings(seen: HealthSummary) -> Iterator[Finding]:
             f" {max(delays_ms[node] for node in slow):,.0f} ms.",
             _CAN_WAIT,
             f"Check the disk on {list_nodes(slow)}, and other processes that use it.",
-        ).about(Condition.SLOW_DISK, slow)
+        ).about(FindingKind.SLOW_DISK, slow)
 
 
 def slow_link_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -55,7 +55,7 @@ def slow_link_findings(seen: HealthSummary) -> Iterator[Finding]:
             f" {max(round_trips_ms.values()):,.0f} ms.",
             _CAN_WAIT,
             f"Check the network {place}.",
-        ).about(Condition.SLOW_LINK, {node for link in round_trips_ms for node in link})
+        ).about(FindingKind.SLOW_LINK, {node for link in round_trips_ms for node in link})
 
 
 def locate_links(links: Collection[tuple[NodeId, NodeId]]) -> str:

@@ -19,7 +19,7 @@ class Severity(enum.StrEnum):
     OK = "ok"
 
 
-class Condition(enum.StrEnum):
+class FindingKind(enum.StrEnum):
     """The kinds of finding that can cause, or result from, another finding."""
 
     UNREACHABLE = enum.auto()
@@ -83,7 +83,7 @@ class Finding(Struct, frozen=True):
         if self.tone is Severity.BAD:
             force_setattr(self, "presses", True)
 
-    def about(self, condition: Condition, nodes: Iterable[NodeId] = ()) -> "Finding":
+    def about(self, condition: FindingKind, nodes: Iterable[NodeId] = ()) -> "Finding":
         """A copy with the fields by which `group_by_cause` relates it to other findings."""
         return replace(self, condition=condition.value, nodes=tuple(sorted(nodes)))
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
+from dynamo.core.reports.health_summary import Finding, FindingKind, HealthSummary, Severity
 from dynamo.core.reports.node_health import RECENT_MIN, LocalHealthReport, NodeHealth
 from dynamo.core.reports.wording import list_nodes, pluralize, pronoun_for, subject_and_verb
 
@@ -60,7 +60,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
         message = f"{subject_and_verb(full, 'has', 'have')} no free space left."
         yield Finding(
             Severity.BAD, "A disk is full", message, fewer, more_space, presses=True
-        ).about(Condition.DISK_FULL, full)
+        ).about(FindingKind.DISK_FULL, full)
     if failing := seen.nodes_where(_SIGNS["cannot store"]):
         writes = pluralize(
             seen.sum_over_nodes(lambda vitals: vitals.recent.commits_failed), "write"
@@ -72,12 +72,12 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
             "No. These writes have fewer replicas until they are repaired.",
             f"Check the log and disk on {list_nodes(failing)}. The store may be full. {more_space}",
             presses=True,
-        ).about(Condition.DISK_FAILING, failing)
+        ).about(FindingKind.DISK_FAILING, failing)
     if stalled := seen.nodes_where(_SIGNS["stalled"]):
         message = f"{subject_and_verb(stalled, 'is', 'are')} not completing pending disk writes."
         yield Finding(
             Severity.BAD, "A disk is stalled", message, fewer, "Check the disk.", presses=True
-        ).about(Condition.DISK_STALLED, stalled)
+        ).about(FindingKind.DISK_STALLED, stalled)
     if filling := seen.nodes_where(_SIGNS["nearly full"]) - full:
         message = (
             f"{subject_and_verb(filling, 'has', 'have')} used over 90% of the available space."
@@ -85,7 +85,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
         wait = "No. Writes are rejected once the disk is full."
         yield Finding(
             Severity.WARN, "A disk is nearly full", message, wait, more_space, presses=True
-        ).about(Condition.DISK_NEARLY_FULL, filling)
+        ).about(FindingKind.DISK_NEARLY_FULL, filling)
     if damaged := seen.nodes_where(_SIGNS["damaged"]):
         message = f"{list_nodes(damaged)} detected corrupted records {LATELY}."
         wait = "No. The records are repaired from other replicas, but the disk may be failing."
@@ -105,7 +105,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
             "No. Writes that need a stand-in may fail.",
             "Bring the unreachable nodes back online, or raise `hints_bytes_max`.",
             presses=True,
-        ).about(Condition.HINTS_REJECTED)
+        ).about(FindingKind.HINTS_REJECTED)
 
 
 def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -122,7 +122,7 @@ def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"No. On {list_nodes(stuck)}, their size exceeds 25% of the remaining free space.",
             "Bring the unreachable nodes back online, or remove them if they are permanently lost.",
             presses=True,
-        ).about(Condition.COLLECTION_BLOCKED)
+        ).about(FindingKind.COLLECTION_BLOCKED)
 
 
 def blocked_transaction_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -137,7 +137,7 @@ def blocked_transaction_findings(seen: HealthSummary) -> Iterator[Finding]:
             "No. Commands on the keys that are still locked fail until then.",
             "Bring the unreachable nodes back online, or free disk space. The transactions then"
             " finish automatically.",
-        ).about(Condition.TRANSACTIONS_BLOCKED)
+        ).about(FindingKind.TRANSACTIONS_BLOCKED)
 
 
 def duplicate_node_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -177,7 +177,7 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
             "No. Clients that use this address reach the wrong cluster.",
             f"Stop that node so that {list_nodes(strangers)} can use the address again.",
             presses=True,
-        ).about(Condition.ADDRESS_CONFLICT, strangers)
+        ).about(FindingKind.ADDRESS_CONFLICT, strangers)
     if waiting := seen.nodes_where(lambda vitals: vitals.refills and vitals.awaited):
         missing = {peer for node in waiting for peer in seen.vitals[node].awaited}
         awaited = list_nodes(missing)
@@ -188,7 +188,7 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
             "Yes, but some replicas are missing in the meantime.",
             f"Check the network, and check whether {awaited} stopped. Declare any permanently lost"
             " nodes dead.",
-        ).about(Condition.REBUILD_BLOCKED, missing)
+        ).about(FindingKind.REBUILD_BLOCKED, missing)
 
 
 def link_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -206,7 +206,7 @@ def link_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{worst} cannot reach {list_nodes(cut[worst])}{end}",
             "Yes, but some writes do not reach all replicas, so reads may be stale.",
             f"Check the network and firewalls from {worst} to {list_nodes(cut[worst])}, and back.",
-        ).about(Condition.LINKS_DOWN, ends)
+        ).about(FindingKind.LINKS_DOWN, ends)
 
 
 def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -219,7 +219,7 @@ def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"Yes, but requests that need {pronoun_for(lagging)} are slower or fail.",
             f"If this persists, check `dynamo_commit_delay_seconds` on {list_nodes(lagging)}. A"
             " high value indicates the disk, and a low value the network.",
-        ).about(Condition.LAGGING, lagging)
+        ).about(FindingKind.LAGGING, lagging)
     if slow := [
         health.node for health in seen.situation.nodes if is_slow(health) and not health.is_lagging
     ]:
@@ -236,7 +236,7 @@ def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"Yes, but requests that need {pronoun_for(slow)} are slower.",
             f"Check the CPU, disk and network on {list_nodes(slow)}, and run `dynamo top` to look"
             " for expensive requests.",
-        ).about(Condition.SLOW, late)
+        ).about(FindingKind.SLOW, late)
 
 
 def is_slow(health: NodeHealth) -> bool:
@@ -281,7 +281,7 @@ def not_serving_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{subject_and_verb(idle, 'is', 'are')} starting or stopping.",
             "Yes, if clients can use other nodes.",
             f"If this persists, check the log on {list_nodes(idle)}.",
-        ).about(Condition.NOT_SERVING, idle)
+        ).about(FindingKind.NOT_SERVING, idle)
 
 
 def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -298,7 +298,7 @@ def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"No. {subject_and_verb(doubting, 'rejects', 'reject')} keys with a TTL.",
             "Synchronize the clocks of all machines with NTP.",
             presses=True,
-        ).about(Condition.CLOCKS_SPLIT, ahead | doubting)
+        ).about(FindingKind.CLOCKS_SPLIT, ahead | doubting)
     if wrong := seen.nodes_where(lambda vitals: vitals.clock_error_s > CLOCK_ERROR_S_MAX):
         error_s = max(seen.vitals[node].clock_error_s for node in wrong)
         yield Finding(
@@ -307,7 +307,7 @@ def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"The clock on {list_nodes(wrong)} is off by up to {error_s:,.1f} s.",
             "Yes, but where the last write wins, an older write may override a newer one.",
             f"Check time synchronization (NTP) on {list_nodes(wrong)}.",
-        ).about(Condition.CLOCK_SKEW)
+        ).about(FindingKind.CLOCK_SKEW)
 
 
 def nodes_with_expired_certificate(seen: HealthSummary) -> set[NodeId]:

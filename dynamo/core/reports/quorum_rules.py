@@ -13,7 +13,7 @@ from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
+from dynamo.core.reports.health_summary import Finding, FindingKind, HealthSummary, Severity
 from dynamo.core.reports.node_health import Quorums, ReplicaSets
 from dynamo.core.reports.partitions import partitions_per_replica_set
 from dynamo.core.reports.wording import list_nodes
@@ -310,7 +310,7 @@ def unmet_quorum_findings(outlook: QuorumOutlook) -> Iterator[Finding]:
             f"Bring {outlook.counted} back online, add {outlook.counted}, or lower the buckets'"
             " quorums (r, w, dw, pr, pw).",
             presses=True,
-        ).about(Condition.QUORUMS_UNAVAILABLE)
+        ).about(FindingKind.QUORUMS_UNAVAILABLE)
 
 
 def invalid_quorum_findings(seen: HealthSummary, *, affects_readiness: bool) -> Iterator[Finding]:

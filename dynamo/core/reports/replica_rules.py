@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Set
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
+from dynamo.core.reports.health_summary import Finding, FindingKind, HealthSummary, Severity
 from dynamo.core.reports.node_rules import cannot_store
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.wording import (
@@ -23,7 +23,7 @@ _NOT_NEEDED = "There is nothing to fix."
 
 def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Iterator[Finding]:
     """Partitions with fewer live replicas than `n_val`, reported for the worst affected buckets."""
-    condition = Condition.UNREACHABLE if seen.away else Condition.REPLICAS_MISSING
+    condition = FindingKind.UNREACHABLE if seen.away else FindingKind.REPLICAS_MISSING
     usual = seen.situation.n_val
     short = [n for n, live in seen.live.items() if min(live) < n]
     if not short:
@@ -97,7 +97,7 @@ def shared_machine_findings(seen: HealthSummary) -> Iterator[Finding]:
             else "Only in a test cluster. If that machine fails, these keys become unavailable.",
             _unreachable_advice(seen) if seen.away else "Run nodes on at least three machines.",
             presses=bool(seen.away),
-        ).about(Condition.ONE_MACHINE_LEFT)
+        ).about(FindingKind.ONE_MACHINE_LEFT)
 
 
 def _with_rebalance_advice(to_do: str, seen: HealthSummary) -> str:
@@ -205,7 +205,7 @@ def move_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{change}, but rebalancing is waiting for {awaited}.",
             "Yes. Each partition stays on its old replicas until its transfer is complete.",
             f"{to_do} Run `dynamo cluster status` for details.",
-        ).about(Condition.REBALANCE_BLOCKED, moving.waits)
+        ).about(FindingKind.REBALANCE_BLOCKED, moving.waits)
     elif moving.partitions:
         yield Finding(
             Severity.OK,
@@ -248,7 +248,7 @@ def handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
             " delivered yet.",
             "Yes. Delivery resumes automatically.",
             "Nothing.",
-        ).about(Condition.HINTS_BLOCKED, blocked)
+        ).about(FindingKind.HINTS_BLOCKED, blocked)
     rows = [kept for vitals in seen.vitals.values() for kept in vitals.hints if kept.hints]
     targets -= unable
     if stalled := targets & {kept.target for kept in rows if kept.is_stalled}:

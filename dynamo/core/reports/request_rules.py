@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
+from dynamo.core.reports.health_summary import Finding, FindingKind, HealthSummary, Severity
 from dynamo.core.reports.node_health import EventCounts
 from dynamo.core.reports.node_rules import LATELY
 from dynamo.core.reports.saturation_remedy import saturation_remedy
@@ -26,11 +26,11 @@ class _FailureKind(NamedTuple):
     outcome: str
 
 
-_FAILURES: Final[Mapping[Condition, _FailureKind]] = {
-    Condition.QUORUM_FAILURES: _FailureKind(
+_FAILURES: Final[Mapping[FindingKind, _FailureKind]] = {
+    FindingKind.QUORUM_FAILURES: _FailureKind(
         lambda counts: counts.quorum_failures, "request", "requests", "failed to reach a quorum"
     ),
-    Condition.OVERLOAD: _FailureKind(
+    FindingKind.OVERLOAD: _FailureKind(
         lambda counts: counts.http_shed, "request was", "requests were", "rejected due to overload"
     ),
 }
@@ -57,7 +57,7 @@ def server_error_findings(seen: HealthSummary) -> Iterator[Finding]:
             # No outage explains an internal error, so this finding is never a consequence.
             yield replace(finding, to_do=f"Check the log on {list_nodes(nodes)} for exceptions.")
         else:
-            yield finding.about(Condition.OTHER_FAILURES)
+            yield finding.about(FindingKind.OTHER_FAILURES)
 
 
 def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -79,7 +79,7 @@ def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
         message = f"{requests} {kind.outcome} {LATELY}."
         to_do = _SEE_ERRORS
         nodes = set()
-        if condition is Condition.OVERLOAD:
+        if condition is FindingKind.OVERLOAD:
             shedding = seen.nodes_where(lambda vitals: vitals.current_counts.http_shed)
             message = f"{message.removesuffix('.')}, most recently on {list_nodes(shedding)}."
             to_do = _overload_remedy(seen)
@@ -138,7 +138,7 @@ def saturation_findings(seen: HealthSummary) -> Iterator[Finding]:
         f"node-saturated: {' '.join(sentences)}",
         "Yes, but requests may be rejected if the load grows or a node fails.",
         _overload_remedy(seen),
-    ).about(Condition.SATURATED, nodes)
+    ).about(FindingKind.SATURATED, nodes)
 
 
 def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:

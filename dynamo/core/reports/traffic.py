@@ -22,8 +22,8 @@ from dynamo.core.reports.traffic_rankings import (
     LargeValue,
     ListingCount,
     NodeFailures,
-    NodeLoad,
     NodeMaximum,
+    NodeRequests,
     TrafficClient,
     busiest,
     busiest_keys,
@@ -74,9 +74,9 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
     recent_s: Amount = WINDOW_S
     distinct_keys: Whole = 0
     period_s: Amount = 0
-    keys: Sequence[tuple[Name, NodeLoad]] = ()
-    buckets: Sequence[tuple[tuple[str, str], NodeLoad]] = ()
-    clients: Sequence[tuple[ClientName, NodeLoad]] = ()
+    keys: Sequence[tuple[Name, NodeRequests]] = ()
+    buckets: Sequence[tuple[tuple[str, str], NodeRequests]] = ()
+    clients: Sequence[tuple[ClientName, NodeRequests]] = ()
     large_values: Sequence[NodeMaximum] = ()
     siblings: Sequence[NodeMaximum] = ()
     failures: Sequence[NodeFailures] = ()

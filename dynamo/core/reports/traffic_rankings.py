@@ -25,7 +25,7 @@ ClientName = tuple[Literal["user", "address"], str]
 """A client's authenticated user, or else the IP address of its connection."""
 
 
-class NodeLoad(Struct, frozen=True):
+class NodeRequests(Struct, frozen=True):
     """The sampled requests for one key, bucket or client at one node.
 
     Attributes:
@@ -165,7 +165,7 @@ def most_listings(listings: Iterable[ListingCount], rows_max: int) -> list[Listi
     return [ListingCount(*name, count) for name, count in totals.most_common(rows_max)]
 
 
-def busiest_keys(loads: Sequence[tuple[Name, NodeLoad]], hot: Sequence[Name]) -> list[BusyKey]:
+def busiest_keys(loads: Sequence[tuple[Name, NodeRequests]], hot: Sequence[Name]) -> list[BusyKey]:
     """Rank keys, omitting those with too few samples for an estimate."""
     measured = {name for name, load in loads if is_outlier(load.peak_samples, 0)}
     keys = []
@@ -177,7 +177,7 @@ def busiest_keys(loads: Sequence[tuple[Name, NodeLoad]], hot: Sequence[Name]) ->
 
 
 def busiest(
-    loads: Iterable[tuple[_T, NodeLoad]], recent_s: float, period_s: float
+    loads: Iterable[tuple[_T, NodeRequests]], recent_s: float, period_s: float
 ) -> list[tuple[_T, EstimatedLoad]]:
     """Rank buckets or clients. A sole entry, such as a proxy's address, does not stand out.
 
@@ -212,7 +212,7 @@ def shorten_ranking(
 
 
 def _dominates_now(
-    load: NodeLoad, others: Sequence[NodeLoad], recent_s: float, period_s: float
+    load: NodeRequests, others: Sequence[NodeRequests], recent_s: float, period_s: float
 ) -> bool:
     rates = [other.requests_s for other in others]
     if not any(rates):
@@ -224,19 +224,19 @@ def _dominates_now(
     )
 
 
-def _dominated_earlier(load: NodeLoad, others: Sequence[NodeLoad]) -> bool:
+def _dominated_earlier(load: NodeRequests, others: Sequence[NodeRequests]) -> bool:
     # A peak far above all other peaks stands out regardless of when they occurred.
     if others and is_outlier(load.peak_samples, max(other.peak_samples for other in others)):
         return True
     return dominated_an_interval(load.history, [other.history for other in others])
 
 
-def _add_up(loads: Iterable[tuple[_T, NodeLoad]]) -> list[tuple[_T, NodeLoad]]:
+def _add_up(loads: Iterable[tuple[_T, NodeRequests]]) -> list[tuple[_T, NodeRequests]]:
     by_name = defaultdict(list)
     for name, load in loads:
         by_name[name].append(load)
     totals = {
-        name: NodeLoad(
+        name: NodeRequests(
             requests=sum(load.requests for load in parts),
             requests_s=sum(load.requests_s for load in parts),
             peak_s=sum(load.peak_s for load in parts),
@@ -256,7 +256,7 @@ def _add_up_histories(histories: Sequence[Sequence[int]]) -> list[int]:
     return [sum(counts) for counts in zip_longest(*histories, fillvalue=0)]
 
 
-def _estimate(load: NodeLoad, stands_out: bool, stands_out_now: bool) -> EstimatedLoad:
+def _estimate(load: NodeRequests, stands_out: bool, stands_out_now: bool) -> EstimatedLoad:
     return EstimatedLoad(
         load.requests, round(load.requests_s, 2), round(load.peak_s, 2), stands_out, stands_out_now
     )

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.delay_rules import locate_links
-from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
+from dynamo.core.reports.health_summary import Finding, FindingKind, HealthSummary, Severity
 from dynamo.core.reports.local_copies import KeptHints, StallCause
 from dynamo.core.reports.node_rules import cannot_store
 from dynamo.core.reports.slow_links import SlowLink
@@ -64,7 +64,7 @@ def stall_findings(hints_by_holder: Mapping[NodeId, Sequence[KeptHints]]) -> Ite
             f" {explanation.reason}.",
             "Yes, but some replicas are missing writes.",
             explanation.remedy.format(holders=holders, targets=list_nodes(targets)),
-        ).about(Condition.HINTS_STALLED, targets)
+        ).about(FindingKind.HINTS_STALLED, targets)
 
 
 def stalled_handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -98,7 +98,7 @@ def full_link_findings(seen: HealthSummary) -> Iterator[Finding]:
             describe_slow_links(busy, _time_left(seen, busy)),
             "Yes, but requests with large values may time out.",
             f"Wait for repair to finish, or add bandwidth {locate_links(busy)}.",
-        ).about(Condition.LINK_FULL, {node for ends in busy for node in ends})
+        ).about(FindingKind.LINK_FULL, {node for ends in busy for node in ends})
     elif links:
         yield Finding(
             Severity.OK,

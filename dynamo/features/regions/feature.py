@@ -14,7 +14,7 @@ from dynamo.node.feature import FeatureHooks
 from dynamo.node.node import Node
 
 
-class Regions(HttpFeature):
+class RegionsFeature(HttpFeature):
     """Links this node's cluster with other regions."""
 
     routes = tuple(routes.routes())

@@ -5,7 +5,7 @@ from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.api.quorum_advice import Access
-from dynamo.api.ranges import RESULTS_DEFAULT, RangePage, RangeRequest
+from dynamo.api.ranges import RESULTS_DEFAULT, KeyRangePage, RangeRequest
 from dynamo.core.bulk.bulk import KEYS_MAX, BulkResult, encode_text_or_binary, to_json
 from dynamo.core.bulk.ranges import RangeResponseBody
 from dynamo.core.ids import Bucket, Key
@@ -63,7 +63,7 @@ class RangeHandlers:
 
     async def _render(
         self,
-        page: RangePage,
+        page: KeyRangePage,
         request: HttpRequest,
         target: PathNames,
         parameters: ObjectParameters,

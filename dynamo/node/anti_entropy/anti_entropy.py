@@ -33,7 +33,7 @@ from dynamo.node.anti_entropy.comparison import (
     ANY_N,
     KEYS_PAGE_BYTES_MAX,
     Ask,
-    Difference,
+    DifferingKey,
     HashTreeRequestHandler,
     TreeComparison,
 )
@@ -263,7 +263,7 @@ class AntiEntropy(Part):
     # -- keys ------------------------------------------------------------------------------------
 
     async def _repair_page(
-        self, peer: NodeId, differences: list[Difference], groups: ConcurrentSteps
+        self, peer: NodeId, differences: list[DifferingKey], groups: ConcurrentSteps
     ) -> None:
         """Repair a page of keys: in order on a fast local link, and otherwise in random groups.
 
@@ -278,7 +278,7 @@ class AntiEntropy(Part):
             repair = self._resuming(peer, partial(self._repair_group, peer, group))
             await groups.start(repair, partial(self._groups_at_once, peer, group))
 
-    def _groups_at_once(self, peer: NodeId, group: Sequence[Difference]) -> int:
+    def _groups_at_once(self, peer: NodeId, group: Sequence[DifferingKey]) -> int:
         """How many such groups to repair concurrently. The puller limits what it fetches."""
         held = [difference.key for difference in group if difference.ours]
         small_bytes = self._pipeline.expected_bytes(peer, ReplicaPut)
@@ -286,7 +286,7 @@ class AntiEntropy(Part):
         # Each key that is held here needs a call of its own. Missing keys share one.
         return min(self._pipeline.steps(peer, 1, size_bytes), STEPS_MAX // max(len(held), 1))
 
-    async def _repair_group(self, peer: NodeId, group: Sequence[Difference]) -> None:
+    async def _repair_group(self, peer: NodeId, group: Sequence[DifferingKey]) -> None:
         """Repair keys. One that was missing here and has arrived meanwhile is compared instead."""
         current = []
         for difference in group:
@@ -300,7 +300,7 @@ class AntiEntropy(Part):
             )
         await self._repair_all(peer, current)
 
-    async def _repair_all(self, peer: NodeId, differences: Sequence[Difference]) -> None:
+    async def _repair_all(self, peer: NodeId, differences: Sequence[DifferingKey]) -> None:
         """Repair all keys that can be repaired.
 
         Raises:
@@ -330,9 +330,9 @@ class AntiEntropy(Part):
                 elif isinstance(outcome, BaseException):
                     raise outcome
 
-    def _batches_of(self, differences: Sequence[Difference]) -> Iterator[list[Difference]]:
+    def _batches_of(self, differences: Sequence[DifferingKey]) -> Iterator[list[DifferingKey]]:
         """Group keys for concurrent repair, with at most one large local object in each group."""
-        batch: list[Difference] = []
+        batch: list[DifferingKey] = []
         for difference in differences:
             batch.append(difference)
             if len(batch) == KEYS_AT_ONCE or difference.key in self._objects.large:
@@ -342,7 +342,7 @@ class AntiEntropy(Part):
             yield batch
 
     async def _repair(
-        self, peer: NodeId, difference: Difference, large_transfers: LargeTransferQueue
+        self, peer: NodeId, difference: DifferingKey, large_transfers: LargeTransferQueue
     ) -> None:
         """Send each side the versions of a key that it lacks.
 

@@ -224,7 +224,7 @@ Ask = Callable[[ReadTrees | ListTreeKeys], Awaitable[Reply]]
 """Sends a request to one of the two replicas. Raises `DynamoError` if there is no reply."""
 
 
-class Difference(NamedTuple):
+class DifferingKey(NamedTuple):
     """A key whose state differs between the two sides.
 
     Attributes:
@@ -291,7 +291,7 @@ class TreeComparison:
         self._page_bytes = page_bytes
         self._requests_at_once = requests_at_once
 
-    async def find_differences(self) -> AsyncGenerator[list[Difference], None]:
+    async def find_differences(self) -> AsyncGenerator[list[DifferingKey], None]:
         """The keys that differ, in pages. Keys that are being written may be among them.
 
         Raises:
@@ -357,9 +357,9 @@ class TreeComparison:
             answers.append(validate_digests(await ask(request), request))
         return answers
 
-    async def _next_pages(self, left: deque[tuple[list[int], bytes]]) -> list[list[Difference]]:
+    async def _next_pages(self, left: deque[tuple[list[int], bytes]]) -> list[list[DifferingKey]]:
         """List a page for each of the first entries of `left`, and put back those that continue."""
-        pages: list[list[Difference]] = []
+        pages: list[list[DifferingKey]] = []
 
         async def list_page(nodes: list[int], after: bytes) -> None:
             page, last = await self._listed(nodes, after)
@@ -373,7 +373,7 @@ class TreeComparison:
                 await listings.start(list_page(*entry), lambda: count)
         return pages
 
-    async def _listed(self, nodes: list[int], after: bytes) -> tuple[list[Difference], bytes]:
+    async def _listed(self, nodes: list[int], after: bytes) -> tuple[list[DifferingKey], bytes]:
         """A page of the differing keys below these tree nodes, and its end unless it is last."""
         await self._admit(1)
         limit = min(max(self._page_bytes() // _LISTED_KEY_BYTES, 1), KEYS_PAGE_MAX)
@@ -448,11 +448,13 @@ def _first_leaf(node: int, nodes: int) -> int:
     return node << (nodes.bit_length() - 1 - node.bit_length())
 
 
-def _differences(ours: dict[bytes, int], theirs: dict[bytes, int]) -> list[Difference]:
+def _differences(ours: dict[bytes, int], theirs: dict[bytes, int]) -> list[DifferingKey]:
     """The keys whose digests differ: first in the order of `ours`, then those only in `theirs`."""
     found = [
-        Difference(key, digest, other)
+        DifferingKey(key, digest, other)
         for key, digest in ours.items()
         if (other := theirs.get(key, 0)) != digest
     ]
-    return found + [Difference(key, 0, digest) for key, digest in theirs.items() if key not in ours]
+    return found + [
+        DifferingKey(key, 0, digest) for key, digest in theirs.items() if key not in ours
+    ]

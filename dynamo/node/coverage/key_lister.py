@@ -108,7 +108,7 @@ class KeyRead(Protocol):
     def __await__(self) -> Generator[Any, None, Siblings]: ...
 
 
-class QuorumRead(Protocol):
+class QuorumReader(Protocol):
     """Reads a key through a quorum."""
 
     def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> KeyRead:
@@ -120,7 +120,7 @@ class KeyLister(Part):
     """Lists the keys and buckets of a cluster."""
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, time: ClusterTime, send: Send, get: QuorumRead
+        self, ctx: NodeContext, view: ClusterView, time: ClusterTime, send: Send, get: QuorumReader
     ) -> None:
         self._view = view
         self._send = send

@@ -27,8 +27,8 @@ from dynamo.core.reports.traffic_rankings import (
     ClientProtocol,
     ListingCount,
     NodeFailures,
-    NodeLoad,
     NodeMaximum,
+    NodeRequests,
     TrafficClient,
     failures_per_code,
     highest_per_key,
@@ -272,7 +272,7 @@ class TrafficLog:
         )
 
 
-def _loads(windows: Sequence[Leaders[_T]], per_s: float) -> list[tuple[_T, NodeLoad]]:
+def _loads(windows: Sequence[Leaders[_T]], per_s: float) -> list[tuple[_T, NodeRequests]]:
     """The names that are busiest now, and those with the highest peaks.
 
     A sample in the last two windows stands for `per_s`.
@@ -292,7 +292,7 @@ def _loads(windows: Sequence[Leaders[_T]], per_s: float) -> list[tuple[_T, NodeL
         counts = [window.counts.get(name, 0) for window in windows]
         peak = max(counts)
         requests_s = per_s * sum(counts[-2:])
-        load = NodeLoad(
+        load = NodeRequests(
             requests=SAMPLE_EVERY * sum(counts),
             requests_s=requests_s,
             peak_s=max(SAMPLE_EVERY * peak / WINDOW_S, requests_s),

@@ -36,7 +36,7 @@ from dynamo.errors import DynamoError, NotAtomic, OutcomeUnknown
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
-from dynamo.node.transactions.liveness import PATIENCE_S_MIN, Liveness
+from dynamo.node.transactions.liveness import PATIENCE_S_MIN, ActiveAttempts
 from dynamo.node.transactions.requests import (
     IN_FLIGHT_BYTES_MAX,
     LARGE_BYTES,
@@ -44,7 +44,7 @@ from dynamo.node.transactions.requests import (
     StepRunner,
     StoredSizes,
 )
-from dynamo.node.transactions.slots import Slot, SlotPool
+from dynamo.node.transactions.slots import RecordSlot, SlotPool
 from dynamo.node.updates.request import AnyUpdateRequest, UpdateRequest
 
 Operations: TypeAlias = Mapping[Key, Sequence[Operation]]
@@ -71,7 +71,7 @@ _HANDOVER_PAUSES_S: Final = (0.005, 0.02)
 """An attempt that has waited for one key gives that key's last holder time to unlock the others."""
 
 
-class Decision(NamedTuple):
+class NextOperations(NamedTuple):
     """What a transaction's `decide` wants to run, given the outcomes so far.
 
     Attributes:
@@ -108,7 +108,7 @@ class Transaction(Struct, frozen=True):
     """
 
     operations: Operations
-    decide: Callable[[Operations, Outcomes], Decision] | None = None
+    decide: Callable[[Operations, Outcomes], NextOperations] | None = None
     read: Read | None = None
     reserve: Callable[[int], None] = lambda _size_bytes: None
     require_wanted: Callable[[], None] = lambda: None
@@ -136,7 +136,7 @@ class Transaction(Struct, frozen=True):
         return [key for key, some in self.operations.items() if any(map(changes_key, some))]
 
 
-class Deadlines(NamedTuple):
+class AttemptDeadlines(NamedTuple):
     """The time limits of a transaction's attempts.
 
     Attributes:
@@ -158,7 +158,7 @@ class AttemptServices(NamedTuple):
     view: ClusterView
     steps: StepRunner
     slots: SlotPool
-    liveness: Liveness
+    liveness: ActiveAttempts
 
 
 class LockConflict(Exception):
@@ -181,7 +181,7 @@ class TransactionAttempt:
         self,
         services: AttemptServices,
         transaction: Transaction,
-        deadlines: Deadlines,
+        deadlines: AttemptDeadlines,
         written_bytes: int,
     ) -> None:
         self._ctx, self._view, self._steps, self._slots, self._liveness = services
@@ -198,7 +198,7 @@ class TransactionAttempt:
         self._lock = Lock(self.id, timeout_ms=ABORT_AFTER_MS)
         if self._view.level >= LOCKED_WRITES_LEVEL:
             self._lock = Lock(self.id, timeout_ms=ASK_AFTER_MS, driver=self._ctx.me)
-        self._slot: Slot | None = None
+        self._slot: RecordSlot | None = None
         self._needs_slot = False
         self._busy: set[Key] = set()  # the keys that have changed between two reads
         self._unaffected: set[Key] = set()  # the keys that a trial of their writes did not change
@@ -325,7 +325,7 @@ class TransactionAttempt:
         }
         return True
 
-    def _adopt(self, decision: Decision) -> tuple[list[Key], list[Key]]:
+    def _adopt(self, decision: NextOperations) -> tuple[list[Key], list[Key]]:
         """Take over a decision's operations. Returns the keys to try, and the keys to lock."""
         self._written_bytes = decision.written_bytes
         asked = self.operations
@@ -551,7 +551,7 @@ class TransactionAttempt:
             raise OutcomeUnknown(f"the transaction has reached only some of its keys yet: {error}")
         self._slots.put_back(slot)
 
-    async def _decide(self, slot: Slot, until_s: float) -> Slot:
+    async def _decide(self, slot: RecordSlot, until_s: float) -> RecordSlot:
         """Commit, and return the slot with its new version."""
         locked = self._writes
         # From here on, only the slot decides whether the locks may be removed.
@@ -577,7 +577,7 @@ class TransactionAttempt:
         return slot
 
     async def write_record(
-        self, slot: Slot, record: list[tuple[Key, bytes]], until_s: float
+        self, slot: RecordSlot, record: list[tuple[Key, bytes]], until_s: float
     ) -> tuple[SlotState, bool]:
         """Rule 4. It may be repeated, since the slot keeps the id of the attempt that committed."""
         new = SlotState(slot.version + 1, self.id, record)

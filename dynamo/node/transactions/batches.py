@@ -18,7 +18,7 @@ from dynamo.core.datatypes.operations import Operation
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, NotReady, Overloaded
 from dynamo.node.requests.sources import TASK_SOURCE, RequestSource
-from dynamo.node.transactions.attempt import Deadlines, Outcomes, Transaction
+from dynamo.node.transactions.attempt import AttemptDeadlines, Outcomes, Transaction
 
 COMBINED_COUNT_MAX: Final = 64
 COMBINED_KEYS_MAX: Final = 256
@@ -124,7 +124,7 @@ class Batch:
             locked_bytes_max=min(each.transaction.locked_bytes_max for each in self.requests),
         )
 
-    def deadlines(self, now_s: float) -> Deadlines:
+    def deadlines(self, now_s: float) -> AttemptDeadlines:
         """The time limits for the batch's attempts, which begin now."""
         transaction = self.requests[0].transaction
         deadline_s = min(request.deadline_s for request in self.requests)
@@ -133,10 +133,10 @@ class Batch:
         elif transaction.on_key_failed is not None:
             until_s = min(self.requests[0].queued_s + UNREQUESTED_S_MAX, deadline_s)
         elif transaction.overtime_s_max:  # it needs no time in reserve for the commit
-            return Deadlines(deadline_s, deadline_s, deadline_s + transaction.overtime_s_max)
+            return AttemptDeadlines(deadline_s, deadline_s, deadline_s + transaction.overtime_s_max)
         else:
             until_s = now_s + _WAITING_TIME_FRACTION * (deadline_s - now_s)
-        return Deadlines(until_s, until_s, until_s)
+        return AttemptDeadlines(until_s, until_s, until_s)
 
     async def _confirm(self, remaining_s: float) -> float:
         confirmations = [request.confirm(remaining_s) for request in self.requests]

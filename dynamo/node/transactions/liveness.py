@@ -18,7 +18,7 @@ PATIENCE_S_MIN: Final = 1.0
 _ROUND_TRIPS_PER_UPDATE: Final = 3  # to the coordinator, for its read, and for its write
 
 
-class Liveness(Part):
+class ActiveAttempts(Part):
     """Knows the attempts and forwarded transactions that are active on this node, by their ids."""
 
     def __init__(self, view: ClusterView, heartbeats: Heartbeats, send: Send) -> None:

@@ -23,7 +23,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
-from dynamo.node.transactions.liveness import PATIENCE_S_MIN, Liveness
+from dynamo.node.transactions.liveness import PATIENCE_S_MIN, ActiveAttempts
 from dynamo.node.transactions.requests import StepRunner
 from dynamo.node.transactions.slots import SlotPool
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, prefix_range_end
@@ -59,7 +59,7 @@ class LockResolver(Part):
         stores: Stores,
         steps: StepRunner,
         slots: SlotPool,
-        liveness: Liveness,
+        liveness: ActiveAttempts,
     ) -> None:
         self._ctx = ctx
         self._view = view

@@ -24,7 +24,7 @@ from dynamo.node.transactions.attempt import Outcomes, Transaction
 from dynamo.node.transactions.batches import COMBINED_BYTES_MAX, require_small_results
 from dynamo.node.transactions.driver import TransactionDriver
 from dynamo.node.transactions.hold import TransactionHold
-from dynamo.node.transactions.liveness import Liveness
+from dynamo.node.transactions.liveness import ActiveAttempts
 from dynamo.node.transactions.queue import TransactionQueue
 from dynamo.rpc.messages.transactions import ForwardTransaction, TransactionDone
 
@@ -43,7 +43,7 @@ class TransactionRouter(Part):
         ctx: NodeContext,
         view: ClusterView,
         send: Send,
-        liveness: Liveness,
+        liveness: ActiveAttempts,
         driver: TransactionDriver,
         queue: TransactionQueue,
     ) -> None:

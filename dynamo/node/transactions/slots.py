@@ -27,7 +27,7 @@ UNFINISHED_S: Final = 30.0
 _CANDIDATES: Final = 8  # how many keys and names are searched for a slot that this node coordinates
 
 
-class Slot(NamedTuple):
+class RecordSlot(NamedTuple):
     """A slot that one transaction has to itself, with its last known version.
 
     Attributes:
@@ -54,7 +54,7 @@ class SlotPool:
         self._view = view
         self._steps = steps
         self._prefix = b"%08x/%b" % (zlib.crc32(ctx.cluster.name.encode()), ctx.me.encode())
-        self._free: dict[tuple[int, frozenset[NodeId]], list[Slot]] = {}
+        self._free: dict[tuple[int, frozenset[NodeId]], list[RecordSlot]] = {}
         self._taken_until_s: dict[Key, float] = {}
         self._keys: dict[int, list[tuple[Key, int]]] = {}  # by replica count, with their partitions
         view.on_placement.append(self._forget_free_slots)
@@ -64,7 +64,7 @@ class SlotPool:
         _, [result], _ = await self._steps.update(key, [step], until_s)
         return unpack_slot(result.packed), result.number > 0
 
-    async def take(self, keys: Sequence[Key], until_s: float) -> Slot:
+    async def take(self, keys: Sequence[Key], until_s: float) -> RecordSlot:
         """A slot whose last record has been applied. The caller must `put_back` or `abandon` it."""
         replica_count, replicas = self._choose_replicas(keys)
         if free := self._free.get((replica_count, replicas)):
@@ -76,17 +76,17 @@ class SlotPool:
                 state, has_record = await self.swap(key, SwapSlot(wanted=()), until_s)
             finally:
                 del self._taken_until_s[key]
-            slot = Slot(key, state.version, replica_count, replicas)
+            slot = RecordSlot(key, state.version, replica_count, replicas)
             if not has_record:
                 self._taken_until_s[key] = math.inf
                 return slot
             self.abandon(slot)
 
-    def put_back(self, slot: Slot) -> None:
+    def put_back(self, slot: RecordSlot) -> None:
         """Make a slot available again. Every key of its record must have been applied."""
         self._free.setdefault((slot.replica_count, slot.replicas), []).append(slot)
 
-    def abandon(self, slot: Slot) -> None:
+    def abandon(self, slot: RecordSlot) -> None:
         """Rule 6: give up a slot whose record may not be applied. It is read before any reuse."""
         self._taken_until_s[slot.key] = self._ctx.clock_s() + UNFINISHED_S
 

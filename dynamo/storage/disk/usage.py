@@ -26,7 +26,7 @@ from dynamo.storage.tables import Table
 _BLOCK_BYTES: Final = 512  # the unit of `st_blocks`
 
 
-class Content(enum.StrEnum):
+class DiskContent(enum.StrEnum):
     """A kind of content. Each byte of a data directory belongs to exactly one."""
 
     VALUES = "values"
@@ -45,34 +45,37 @@ class Content(enum.StrEnum):
 
 
 _CONTENT_BY_TABLE: Final = {
-    Table.OBJECTS.encode(): Content.VALUES,
-    Table.CHUNKS.encode(): Content.VALUES,
-    Table.TOMBSTONES.encode(): Content.TOMBSTONES,
-    Table.HINTS.encode(): Content.HINTS,
-    Table.HINT_ORDER.encode(): Content.HINTS,
-    Table.TERMS.encode(): Content.INDEXES,
-    Table.EXPIRIES.encode(): Content.INDEXES,
-    Table.TREES.encode(): Content.HASH_TREES,
+    Table.OBJECTS.encode(): DiskContent.VALUES,
+    Table.CHUNKS.encode(): DiskContent.VALUES,
+    Table.TOMBSTONES.encode(): DiskContent.TOMBSTONES,
+    Table.HINTS.encode(): DiskContent.HINTS,
+    Table.HINT_ORDER.encode(): DiskContent.HINTS,
+    Table.TERMS.encode(): DiskContent.INDEXES,
+    Table.EXPIRIES.encode(): DiskContent.INDEXES,
+    Table.TREES.encode(): DiskContent.HASH_TREES,
 }
 
-_CONTENT_BY_FILE: Final = {RESERVE_FILE: Content.RESERVE, **dict.fromkeys(LOG_FILES, Content.LOG)}
+_CONTENT_BY_FILE: Final = {
+    RESERVE_FILE: DiskContent.RESERVE,
+    **dict.fromkeys(LOG_FILES, DiskContent.LOG),
+}
 
 
-def measure_usage(directory: Path, nodes: Sequence[Path]) -> Counter[Content]:
+def measure_usage(directory: Path, nodes: Sequence[Path]) -> Counter[DiskContent]:
     """The bytes of each kind of content in a directory, which holds the data directories `nodes`.
 
     Raises:
         StorageError, OSError: a file cannot be read.
     """
     stores = {(node / ENGINE).resolve(): node for node in nodes}
-    usage = Counter[Content]()
+    usage = Counter[DiskContent]()
     for path, size_bytes in _allocated_sizes([directory.resolve(), *stores]):
         if path.parent not in stores:
-            usage[Content.OTHER_FILES] += size_bytes
+            usage[DiskContent.OTHER_FILES] += size_bytes
         elif path.name == DATA_FILE:
             usage.update(_measure_data_file(stores[path.parent]))
         else:
-            usage[_CONTENT_BY_FILE.get(path.name, Content.OTHER_FILES)] += size_bytes
+            usage[_CONTENT_BY_FILE.get(path.name, DiskContent.OTHER_FILES)] += size_bytes
     return usage
 
 
@@ -93,7 +96,7 @@ def _allocated_sizes(roots: Sequence[Path]) -> Iterator[tuple[Path, int]]:
             yield path, status.st_blocks * _BLOCK_BYTES
 
 
-def _measure_data_file(node: Path) -> Counter[Content]:
+def _measure_data_file(node: Path) -> Counter[DiskContent]:
     data = node / ENGINE / DATA_FILE
     try:
         with ExitStack() as held:
@@ -107,10 +110,10 @@ def _measure_data_file(node: Path) -> Counter[Content]:
                 usage = _measure_rows(reading, tables)
     except lmdb.Error as error:
         raise StorageError(f"cannot read {data}: {error}") from error
-    usage[Content.PAGE_OVERHEAD] = used_bytes - usage.total()
-    usage[Content.FREE_PAGES] = file_bytes - used_bytes
-    usage[Content.PREALLOCATED] = max(allocated_bytes - file_bytes, 0)
-    usage[Content.FILE_SYSTEM_SAVINGS] = min(allocated_bytes - file_bytes, 0)
+    usage[DiskContent.PAGE_OVERHEAD] = used_bytes - usage.total()
+    usage[DiskContent.FREE_PAGES] = file_bytes - used_bytes
+    usage[DiskContent.PREALLOCATED] = max(allocated_bytes - file_bytes, 0)
+    usage[DiskContent.FILE_SYSTEM_SAVINGS] = min(allocated_bytes - file_bytes, 0)
     return usage
 
 
@@ -130,14 +133,16 @@ def _open_store(node: Path, held: ExitStack) -> lmdb.Environment:
 
 def _measure_rows(
     reading: lmdb.Transaction, tables: dict[bytes, "lmdb._Database"]
-) -> Counter[Content]:
-    usage = Counter[Content]()
+) -> Counter[DiskContent]:
+    usage = Counter[DiskContent]()
     for name, table in tables.items():
-        content = _CONTENT_BY_TABLE.get(name, Content.METADATA)
+        content = _CONTENT_BY_TABLE.get(name, DiskContent.METADATA)
         usage[content] += sum(len(key) + len(value) for key, value in reading.cursor(table))
-        if content is Content.TOMBSTONES:  # this table only lists them; they are stored as objects
+        if (
+            content is DiskContent.TOMBSTONES
+        ):  # this table only lists them; they are stored as objects
             for key in reading.cursor(table).iternext(values=False):
                 if record := reading.get(key, db=tables[Table.OBJECTS.encode()]):
-                    usage[Content.TOMBSTONES] += len(key) + len(record)
-                    usage[Content.VALUES] -= len(key) + len(record)
+                    usage[DiskContent.TOMBSTONES] += len(key) + len(record)
+                    usage[DiskContent.VALUES] -= len(key) + len(record)
     return usage

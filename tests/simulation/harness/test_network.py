@@ -10,7 +10,7 @@ from chaos.simulation.links import BandwidthLimit, Cut, LatencyProfile
 from chaos.simulation.loop import VirtualLoop, simulate
 from chaos.simulation.network import DIAL_S_MAX, Network
 from chaos.simulation.process import Process
-from chaos.simulation.trace import Trace
+from chaos.simulation.trace import EventTrace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import Wire
 
@@ -56,7 +56,7 @@ class Pair:
     """Two simulated hosts, a and b, with a record of the traffic between them."""
 
     def __init__(self, loop: VirtualLoop, weather: LatencyProfile) -> None:
-        self.trace = Trace(loop.time)
+        self.trace = EventTrace(loop.time)
         self.network = Network(loop, random.Random(1), weather, self.trace)
         self.a = Process(loop, "a")
         self.b = Process(loop, "b")

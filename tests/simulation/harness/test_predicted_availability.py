@@ -13,7 +13,7 @@ from chaos.checkers.predictions.availability import (
     reachability_with_cuts,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.simulation.links import Cut
 from chaos.simulation.world import World, WorldOptions
 from dynamo.core.ids import Key, encode_key
@@ -29,9 +29,9 @@ MODES = [ConsistencyMode(r=q, w=q, sloppy=sloppy) for q in (1, 2, 3) for sloppy 
 MODES += [ConsistencyMode(r=2, w=2, sloppy=True, pr=q, pw=q) for q in (1, 2)]
 
 
-def _placement(world: World, key: Key) -> Placement:
+def _placement(world: World, key: Key) -> KeyPlacement:
     found = next(world.running_nodes()).view.preference_list(encode_key(key), 3)
-    return Placement(
+    return KeyPlacement(
         bucket="b", key=key.key.decode(), primaries=found.primaries, stand_ins=found.stand_ins
     )
 

@@ -16,7 +16,7 @@ from dynamo.features.redis.server import connection, plans
 from dynamo.features.redis.server.commands.catalogue import CommandCatalogue
 from dynamo.features.redis.server.commands.table import COMMANDS
 from dynamo.node import work_budget
-from dynamo.node.transactions.liveness import Liveness
+from dynamo.node.transactions.liveness import ActiveAttempts
 from tests.search import sized
 from tests.support.redis_client import front_end
 from tests.unit.bounds import http_requests, redis_requests
@@ -58,7 +58,7 @@ def no_hurry(monkeypatch):
     monkeypatch.setattr(plans, "TIMEOUT_S", 1800.0)
     monkeypatch.setattr(freezes, "FREEZE_S_MIN", 1800.0)  # a profiled iteration can take seconds
     # Otherwise a busy machine leaves locks behind, and later commands wait for each to time out.
-    monkeypatch.setattr(Liveness, "patience_s", lambda _: 1800.0)
+    monkeypatch.setattr(ActiveAttempts, "patience_s", lambda _: 1800.0)
 
 
 @pytest.fixture(autouse=True)

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from chaos.checkers.outcomes import Rule, Verdict
+from chaos.checkers.outcomes import LabVerdict, Rule
 from tests.unit.chaos.rule_inventory import PRECONDITIONS, find_rules
 
 
@@ -40,5 +40,5 @@ def verify_violates_markers(request):
             }
         else:
             verdicts = {one.verdict for one, caller in judged if caller is rule.__code__}
-        expected = Verdict.INVALID if name in PRECONDITIONS else Verdict.FAIL
+        expected = LabVerdict.INVALID if name in PRECONDITIONS else LabVerdict.FAIL
         assert expected in verdicts, f"the test did not violate {name}"

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner import simulated_run
 from chaos.experiments.runner.judging import judge_run
@@ -32,4 +32,4 @@ def simulated(plan, directory, *expectations):
     simulated_run.require_simulable(order)
     recording = simulated_run.run(order, Silent())
     rules = judge_run(order.experiment, recording).findings.rules
-    return recording.trials[0], {r.rule: r for r in rules if r.verdict is not Verdict.PASS}
+    return recording.trials[0], {r.rule: r for r in rules if r.verdict is not LabVerdict.PASS}

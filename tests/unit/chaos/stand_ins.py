@@ -15,7 +15,7 @@ from random import Random
 from typing import cast
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement, ReplicaState, TimeBounds
+from chaos.checkers.recordings.recording import KeyPlacement, ReplicaState, TimeBounds
 from chaos.clusters.observer import ObjectKey
 from chaos.clusters.real import disks
 from chaos.clusters.real.cluster import RealCluster
@@ -24,7 +24,7 @@ from chaos.experiments.trial.deployments.deployment import Deployment
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.links import Link, LinkEffect
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import Overloaded, StartupError
 from dynamo.local.server_process import ProcessState
@@ -165,9 +165,9 @@ class Eyes:
 
     async def locate_objects(
         self, places: Iterable[ObjectKey], *nodes: str
-    ) -> tuple[Placement, ...]:
+    ) -> tuple[KeyPlacement, ...]:
         return tuple(
-            Placement(bucket=bucket, key=key, primaries=NAMES, stand_ins=())
+            KeyPlacement(bucket=bucket, key=key, primaries=NAMES, stand_ins=())
             for _, bucket, key in places
         )
 
@@ -248,7 +248,7 @@ class Cluster:
             nodes=NAMES,
             convergence_s_max=convergence_s_max,
         )
-        history = RequestLog(asyncio.get_running_loop().time)
+        history = TrialRequests(asyncio.get_running_loop().time)
         return TrialContext(
             plan,
             self.lab,

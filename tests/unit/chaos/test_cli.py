@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner, Result
 from rich.console import Console
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import RunMetadata, save_run, save_trial
 from chaos.cli import main
 from chaos.errors import ServerMissing
@@ -31,9 +31,9 @@ def asked(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[ExperimentBat
     """What was to be run; nothing is, and all of it passes."""
     batches = []
 
-    async def note(wanted: ExperimentBatch, console: Console) -> Verdict:
+    async def note(wanted: ExperimentBatch, console: Console) -> LabVerdict:
         batches.append(wanted)
-        return Verdict.PASS
+        return LabVerdict.PASS
 
     monkeypatch.setattr(batch, "run_batch", note)
     monkeypatch.chdir(tmp_path)
@@ -134,12 +134,12 @@ def test_bypass_and_node_command_options_set_wiring(asked: list[ExperimentBatch]
 
 
 @pytest.mark.parametrize(
-    ("verdict", "status"), [(Verdict.PASS, 0), (Verdict.FAIL, 1), (Verdict.INVALID, 3)]
+    ("verdict", "status"), [(LabVerdict.PASS, 0), (LabVerdict.FAIL, 1), (LabVerdict.INVALID, 3)]
 )
 def test_exit_status_reflects_verdict(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, verdict: Verdict, status: int
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, verdict: LabVerdict, status: int
 ) -> None:
-    async def end(wanted: ExperimentBatch, console: Console) -> Verdict:
+    async def end(wanted: ExperimentBatch, console: Console) -> LabVerdict:
         return verdict
 
     monkeypatch.setattr(batch, "run_batch", end)
@@ -292,7 +292,7 @@ def test_existing_run_directory_is_rejected(
 def test_missing_toxiproxy_gives_one_line_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def fail(wanted: ExperimentBatch, console: Console) -> Verdict:
+    async def fail(wanted: ExperimentBatch, console: Console) -> LabVerdict:
         raise ServerMissing("there is no Toxiproxy; get one")
 
     monkeypatch.setattr(batch, "run_batch", fail)
@@ -310,7 +310,7 @@ def test_missing_toxiproxy_gives_one_line_error(
 def test_errors_do_not_use_verdict_exit_status(
     monkeypatch: pytest.MonkeyPatch, error: BaseException, message: str
 ) -> None:
-    async def fail(wanted: ExperimentBatch, console: Console) -> Verdict:
+    async def fail(wanted: ExperimentBatch, console: Console) -> LabVerdict:
         raise error
 
     monkeypatch.setattr(batch, "run_batch", fail)
@@ -320,13 +320,13 @@ def test_errors_do_not_use_verdict_exit_status(
 def test_sigterm_cleans_up_run(monkeypatch: pytest.MonkeyPatch) -> None:
     done = []
 
-    async def last(wanted: ExperimentBatch, console: Console) -> Verdict:
+    async def last(wanted: ExperimentBatch, console: Console) -> LabVerdict:
         os.kill(os.getpid(), signal.SIGTERM)
         try:
             await asyncio.sleep(60)
         finally:
             done.append("put away")
-        return Verdict.PASS
+        return LabVerdict.PASS
 
     monkeypatch.setattr(batch, "run_batch", last)
     assert refused("run", "E0") == "interrupted before a result was available"

@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from chaos.demo.page.key import KeyRequest, send_key_request
+from chaos.demo.page.key import DemoRequest, send_key_request
 from dynamo.client.errors import ConditionFailed, NoAnswer, Unreachable
 from dynamo.errors import BadRequest, DeadlineExceeded
 
@@ -18,7 +18,7 @@ CONTEXT = "AwDuRlHJiJ5pAbcDmEWZpwdGAAAAAAAAAAhmXaMA"
 async def test_rejected_consistent_put_names_its_cause(context, cause):
     client = Mock()
     client.bucket().put_returning = AsyncMock(side_effect=ConditionFailed())
-    request = KeyRequest(
+    request = DemoRequest(
         bucket="b", key="k", consistent=True, action="put", node="n1", context=context
     )
     assert (await send_key_request(client, request)).message == f"Rejected: the key {cause}."
@@ -37,7 +37,7 @@ async def test_rejected_consistent_put_names_its_cause(context, cause):
 async def test_failure_is_a_rejection_only_if_a_node_said_so(action, error, message, is_unknown):
     client = Mock()
     client.bucket().get = client.bucket().put_returning = AsyncMock(side_effect=error)
-    request = KeyRequest(bucket="b", key="k", action=action, node="n1")
+    request = DemoRequest(bucket="b", key="k", action=action, node="n1")
     result = await send_key_request(client, request)
     assert result.message.startswith(message)
     assert (result.failed, result.is_unknown) == (True, is_unknown)

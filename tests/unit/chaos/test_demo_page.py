@@ -6,12 +6,12 @@ import tracemalloc
 
 import pytest
 
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
-from chaos.demo.page.key import VALUE_CHARACTERS_MAX, KeyRequest, shorten_value
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
+from chaos.demo.page.key import VALUE_CHARACTERS_MAX, DemoRequest, shorten_value
 from chaos.demo.page.score import (
     OPERATIONS_KEPT,
     PLOT_WINDOW_S,
-    KeyHistory,
+    RecentOperations,
     RequestCounts,
     Scoreboard,
 )
@@ -28,7 +28,7 @@ def record(history, at_s, until_s=None, **fields):
         intended_s=at_s,
         invoked_s=at_s,
         returned_s=until_s or at_s + 0.5,
-        **{**names, "outcome": Outcome.OK, **fields},
+        **{**names, "outcome": RequestOutcome.OK, **fields},
     )
     history.record(operation)
     return operation
@@ -48,7 +48,7 @@ def write_in_turn(history, times):
     [("", True), ("milk", True), ("tea", True), ("milk tea", False), ("merged", False)],
 )
 def test_read_must_return_each_sibling_or_a_value_that_supersedes_it(shown, expected):
-    history = KeyHistory()
+    history = RecentOperations()
     record(history, 1, written="milk")
     record(history, 2, written="tea", shown=("milk", "tea"))
     record(history, 4, written="merged", based_on=2)
@@ -56,8 +56,8 @@ def test_read_must_return_each_sibling_or_a_value_that_supersedes_it(shown, expe
 
 
 def test_read_need_not_return_write_acknowledged_after_it_began():
-    history = KeyHistory()
-    record(history, 1, math.inf, written="milk", outcome=Outcome.INFO)
+    history = RecentOperations()
+    record(history, 1, math.inf, written="milk", outcome=RequestOutcome.INFO)
     assert not is_stale(history, 2)
     record(history, 1, 3.5, written="milk")
     assert not is_stale(history, 3, until_s=4)
@@ -65,7 +65,7 @@ def test_read_need_not_return_write_acknowledged_after_it_began():
 
 
 def test_key_history_bounds_memory_without_false_stale_reads():
-    history = KeyHistory()
+    history = RecentOperations()
     record(history, 0, 150.7, written="slow")
     record(history, 1, shown=("slow",))
     write_in_turn(history, range(2, 151))
@@ -122,7 +122,7 @@ def test_only_the_plotted_seconds_are_kept():
     ],
 )
 def test_displayed_command_passes_value_as_one_argument(value, words):
-    request = KeyRequest(bucket="b", key="k", action="put", node="n1", value=value)
+    request = DemoRequest(bucket="b", key="k", action="put", node="n1", value=value)
     assert shlex.split(request.command) == ["dynamo", "put", *words]
 
 

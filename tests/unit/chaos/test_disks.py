@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.recordings.recording import Action, RequestOutcome
 from chaos.clusters import cluster as clusters
 from chaos.clusters.real import disks
 from chaos.experiments.trial import nemesis
@@ -75,14 +75,14 @@ async def test_triggered_kill_waits_for_acknowledged_write(cluster):
         target = LabRequestTarget(MODE, "w", "b", "k", "n1")
         stage.history.end(stage.history.invoke(stage.clients["c1"], action, target), outcome)
 
-    answer(Action.PUT, Outcome.OK)
+    answer(Action.PUT, RequestOutcome.OK)
     killing = asyncio.create_task(broken_once(stage, "kill n1,n2", KillTrigger.ACKNOWLEDGEMENT))
     await some_turns()
-    answer(Action.GET, Outcome.OK)
-    answer(Action.PUT, Outcome.INFO)
+    answer(Action.GET, RequestOutcome.OK)
+    answer(Action.PUT, RequestOutcome.INFO)
     await some_turns()
     assert cluster.done == []
-    answer(Action.PUT, Outcome.OK)
+    answer(Action.PUT, RequestOutcome.OK)
     await killing
     assert cluster.done[:2] == ["n1 killed", "n2 killed"]
 

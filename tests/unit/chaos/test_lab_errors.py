@@ -5,7 +5,7 @@ import math
 
 import pytest
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Recording
 from chaos.errors import ClusterError, SlowStart
@@ -82,7 +82,7 @@ def time_out(monkeypatch, method, for_s=math.inf):
 @pytest.mark.parametrize("method", STEPS)
 def test_temporary_failure_is_retried(method, monkeypatch, tmp_path):
     time_out(monkeypatch, method, for_s=3)
-    assert run(tmp_path) == (Verdict.PASS, "", "")
+    assert run(tmp_path) == (LabVerdict.PASS, "", "")
 
 
 @pytest.mark.usefixtures("instant_retries")
@@ -90,7 +90,7 @@ def test_temporary_failure_is_retried(method, monkeypatch, tmp_path):
 def test_persistent_failure_is_invalid_with_its_cause(method, monkeypatch, tmp_path):
     time_out(monkeypatch, method)
     verdict, causes, _ = run(tmp_path)
-    assert verdict is Verdict.INVALID
+    assert verdict is LabVerdict.INVALID
     assert STEPS[method] in causes
     assert "the machine is busy" in causes
 
@@ -101,9 +101,9 @@ def test_aborted_trial_is_repeated_unless_it_shows_a_safety_violation(monkeypatc
         raise ClusterError("timed out")
 
     monkeypatch.setattr(Writes, "run_trial", abort_at_the_end)
-    assert run(tmp_path / "correct") == (Verdict.INVALID, "timed out", "timed out")
+    assert run(tmp_path / "correct") == (LabVerdict.INVALID, "timed out", "timed out")
     with BUGS["ignores_contexts"]():
-        assert run(tmp_path / "broken") == (Verdict.FAIL, "timed out", "")
+        assert run(tmp_path / "broken") == (LabVerdict.FAIL, "timed out", "")
 
 
 def test_startup_failure_is_invalid_only_if_it_is_a_timeout(monkeypatch, tmp_path):
@@ -116,7 +116,7 @@ def test_startup_failure_is_invalid_only_if_it_is_a_timeout(monkeypatch, tmp_pat
     with pytest.raises(ClusterError, match="n1 did not start"):
         run(tmp_path / "exit")
     error.__context__ = TimeoutError()
-    assert run(tmp_path / "timeout")[0] is Verdict.INVALID
+    assert run(tmp_path / "timeout")[0] is LabVerdict.INVALID
 
 
 @pytest.mark.parametrize("experiment", EXPERIMENTS, ids=lambda experiment: experiment.name)
@@ -127,5 +127,5 @@ async def test_every_experiment_is_invalid_if_its_cluster_starts_too_slowly(expe
     order = request_for(experiment, tmp_path)
     trials = [await perform_trial(order, plan, start, Silent()) for plan in order.plans()]
     recording = Recording(run=save_run_metadata(order, {}), trials=tuple(trials))
-    assert judge_run(experiment, recording).verdict is Verdict.INVALID
+    assert judge_run(experiment, recording).verdict is LabVerdict.INVALID
     assert not any(found.lost for found in find_anomalies(recording).values())

@@ -6,10 +6,10 @@ import pytest
 from aiohttp import web
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.recordings.recording import RequestOutcome
 from chaos.experiments.trial import last_reads
 from chaos.experiments.trial.last_reads import read_every_key
-from chaos.workloads.clients.lab_client import RequestLog
+from chaos.workloads.clients.lab_client import TrialRequests
 from tests.unit.chaos.little_store import little_store
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=False)
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.usefixtures("instant_retries")
 async def read(store):
     clock_s = itertools.count(1.0)
     urls = {"n1": store.url, "n2": store.url}
-    return await read_every_key(PLACES, urls, RequestLog(lambda: next(clock_s)), 5.0)
+    return await read_every_key(PLACES, urls, TrialRequests(lambda: next(clock_s)), 5.0)
 
 
 async def test_every_key_is_read_through_every_node(monkeypatch):
@@ -47,7 +47,7 @@ async def test_failed_read_is_retried():
         store.instead = refuse_the_first
         reads = await read(store)
     assert len(reads) == 7
-    assert sum(one.outcome is Outcome.OK for one in reads) == 6
+    assert sum(one.outcome is RequestOutcome.OK for one in reads) == 6
 
 
 async def test_retries_stop_for_a_node_that_keeps_failing(monkeypatch):

@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import OVERFULL, Action, Outcome
+from chaos.checkers.recordings.recording import OVERFULL, Action, RequestOutcome
 from chaos.checkers.support.arrivals import even_arrivals, poisson_arrivals
 from chaos.errors import LabError, SettingError
 from chaos.experiments.trial.load import LoadGenerator, RequestStream
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from chaos.workloads.workload import Workload
 
 MODE = ConsistencyMode(r=2, w=2, sloppy=True)
@@ -51,16 +51,16 @@ class Steps(Workload):
 
 
 @pytest.fixture
-async def history() -> RequestLog:
-    return RequestLog(asyncio.get_running_loop().time)
+async def history() -> TrialRequests:
+    return TrialRequests(asyncio.get_running_loop().time)
 
 
-def client(history: RequestLog, name: str = "c1", timeout_s: float = 0.05) -> LabClient:
+def client(history: TrialRequests, name: str = "c1", timeout_s: float = 0.05) -> LabClient:
     return LabClient(name, "A", {"n1": "http://127.0.0.1:1"}, history, timeout_s)
 
 
 def load(
-    history: RequestLog,
+    history: TrialRequests,
     *streams: RequestStream,
     seed: int = 1,
     under_way_max: int = 90,
@@ -94,7 +94,7 @@ def test_poisson_arrivals_are_ordered_and_match_mean_rate(seed: int) -> None:
     assert sum(distance < 0.02 for distance in spread) > sum(d >= 0.02 for d in spread)
 
 
-async def test_arrivals_continue_while_requests_are_pending(history: RequestLog) -> None:
+async def test_arrivals_continue_while_requests_are_pending(history: TrialRequests) -> None:
     answered = asyncio.Event()
 
     async def wait(client: LabClient) -> None:
@@ -110,7 +110,7 @@ async def test_arrivals_continue_while_requests_are_pending(history: RequestLog)
     assert names == tuple(f"c1.{number}" for number in range(1, 11))
 
 
-async def test_lane_name_is_reused_after_step_ends(history: RequestLog) -> None:
+async def test_lane_name_is_reused_after_step_ends(history: TrialRequests) -> None:
     steps = Steps()
     async with load(
         history, RequestStream(workload=steps, client=client(history), rate_hz=500)
@@ -120,7 +120,7 @@ async def test_lane_name_is_reused_after_step_ends(history: RequestLog) -> None:
 
 
 async def test_sequential_steps_do_not_overlap_and_keep_intended_times(
-    history: RequestLog,
+    history: TrialRequests,
 ) -> None:
     at_once = [0, 0]
 
@@ -147,7 +147,7 @@ async def test_sequential_steps_do_not_overlap_and_keep_intended_times(
 
 
 async def test_request_over_concurrency_limit_is_recorded_as_unsent(
-    history: RequestLog,
+    history: TrialRequests,
 ) -> None:
     answered = asyncio.Event()
 
@@ -167,7 +167,7 @@ async def test_request_over_concurrency_limit_is_recorded_as_unsent(
     assert {one.error for one in operations} == {OVERFULL}
     assert running.never_sent == len(operations)
     first = operations[0]
-    assert (first.outcome, first.error, first.action) == (Outcome.FAIL, OVERFULL, Action.GET)
+    assert (first.outcome, first.error, first.action) == (RequestOutcome.FAIL, OVERFULL, Action.GET)
     assert (first.workload, first.bucket, first.key) == ("steps", steps.bucket, "")
     # It is recorded when it was due; a step that began is later by as much as the lab was late.
     assert operations[1].intended_s - first.intended_s == pytest.approx(0.002, abs=1e-6)
@@ -176,7 +176,7 @@ async def test_request_over_concurrency_limit_is_recorded_as_unsent(
 
 
 async def test_concurrency_limit_is_shared_across_client_streams(
-    history: RequestLog,
+    history: TrialRequests,
 ) -> None:
     async def wait(client: LabClient) -> None:
         await asyncio.Event().wait()
@@ -195,7 +195,7 @@ async def test_concurrency_limit_is_shared_across_client_streams(
     assert sorted(names) == ["c1.1", "c1.2", "c1.3", "c1.4"]
 
 
-async def test_stop_waits_for_in_flight_steps(history: RequestLog) -> None:
+async def test_stop_waits_for_in_flight_steps(history: TrialRequests) -> None:
     answered = asyncio.Event()
 
     async def wait(client: LabClient) -> None:
@@ -214,7 +214,7 @@ async def test_stop_waits_for_in_flight_steps(history: RequestLog) -> None:
 
 
 async def test_hung_steps_are_cancelled_after_request_timeout(
-    history: RequestLog,
+    history: TrialRequests,
 ) -> None:
     async def hang(client: LabClient) -> None:
         await asyncio.Event().wait()
@@ -234,7 +234,7 @@ async def test_hung_steps_are_cancelled_after_request_timeout(
 
 @pytest.mark.parametrize("sequential", [False, True])
 async def test_exception_in_step_interrupts_with_block_and_propagates(
-    history: RequestLog, sequential: bool
+    history: TrialRequests, sequential: bool
 ) -> None:
     async def fail(client: LabClient) -> None:
         raise ZeroDivisionError
@@ -252,7 +252,7 @@ async def test_exception_in_step_interrupts_with_block_and_propagates(
 
 
 async def test_exception_in_with_block_stops_load_and_propagates(
-    history: RequestLog,
+    history: TrialRequests,
 ) -> None:
     steps = Steps()
     stream = RequestStream(workload=steps, client=client(history), rate_hz=100)
@@ -269,7 +269,7 @@ async def test_exception_in_with_block_stops_load_and_propagates(
 @pytest.mark.parametrize("at_random", [False, True])
 async def test_load_is_deterministic_for_seed(at_random: bool) -> None:
     async def drawn(seed: int) -> list[tuple[float, float]]:
-        history = RequestLog(lambda: 0.0)
+        history = TrialRequests(lambda: 0.0)
         steps = Steps()
         stream = RequestStream(
             workload=steps, client=client(history), rate_hz=1000, at_random=at_random
@@ -282,12 +282,12 @@ async def test_load_is_deterministic_for_seed(at_random: bool) -> None:
 
 
 @pytest.mark.parametrize("rate_hz", [0.0, -1.0, float("nan")])
-async def test_invalid_rate_is_rejected(history: RequestLog, rate_hz: float) -> None:
+async def test_invalid_rate_is_rejected(history: TrialRequests, rate_hz: float) -> None:
     with pytest.raises(SettingError):
         load(history, RequestStream(workload=Steps(), client=client(history), rate_hz=rate_hz))
 
 
-async def test_duplicate_stream_is_rejected(history: RequestLog) -> None:
+async def test_duplicate_stream_is_rejected(history: TrialRequests) -> None:
     stream = RequestStream(workload=Steps(), client=client(history), rate_hz=1)
     with pytest.raises(SettingError, match="c1 has two streams"):
         load(history, stream, stream)

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from chaos.checkers.recordings.recording import Placement, ReplicaState, StoredSibling
+from chaos.checkers.recordings.recording import KeyPlacement, ReplicaState, StoredSibling
 from chaos.checkers.recordings.values import TaggedValue, parse_value_name
 from chaos.clusters.observer import ObjectKey, Observer
 from chaos.errors import ClusterError
@@ -130,7 +130,7 @@ async def test_locate_objects_returns_placements(nodes: Nodes, observer: Observe
         "stand_ins": [{"node": "n3"}],
     }
     [found] = await observer.locate_objects([PLACE], "n1")
-    assert found == Placement(bucket="b", key="k", primaries=("n2", "n1"), stand_ins=("n3",))
+    assert found == KeyPlacement(bucket="b", key="k", primaries=("n2", "n1"), stand_ins=("n3",))
 
 
 @pytest.mark.usefixtures("instant_retries")

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 import chaos
-from chaos.checkers.outcomes import Rule, Verdict, verdict_of_run
+from chaos.checkers.outcomes import LabVerdict, Rule, verdict_of_run
 from tests.unit.chaos.rule_inventory import PRECONDITIONS, find_marked_rules, find_rules
 
 
@@ -17,7 +17,7 @@ def test_no_rule_passes_without_examining_a_subject():
     for name, rule in find_rules().items():
         if isinstance(rule, Rule):
             assert rule.subject, name
-            assert rule.judge(None, 0).verdict is not Verdict.PASS, name
+            assert rule.judge(None, 0).verdict is not LabVerdict.PASS, name
 
 
 def test_no_rule_id_depends_on_a_tunable_limit():
@@ -28,5 +28,5 @@ def test_no_rule_id_depends_on_a_tunable_limit():
 
 def test_skipped_rule_does_not_affect_the_run():
     rule = Rule("reads are fresh", "read")
-    assert verdict_of_run([rule.judge(None, 0), rule.judge(None, 1)]) is Verdict.PASS
-    assert verdict_of_run([rule.judge(None, 0), rule.judge(None, holds=False)]) is Verdict.FAIL
+    assert verdict_of_run([rule.judge(None, 0), rule.judge(None, 1)]) is LabVerdict.PASS
+    assert verdict_of_run([rule.judge(None, 0), rule.judge(None, holds=False)]) is LabVerdict.FAIL

@@ -10,7 +10,7 @@ from typing import cast
 import pytest
 
 from chaos.checkers.recordings.recording import (
-    Placement,
+    KeyPlacement,
     SelfTestResult,
     Trial,
     load_recording,
@@ -174,7 +174,7 @@ async def test_node_that_cannot_restart_is_omitted_from_dump() -> None:
     stage = cluster.stage()
     assert await _performed(Script(die), stage, ()) == ""
     assert len(await _died(stage)) == 1
-    stage.placements["siblings", "b", "k"] = Placement(
+    stage.placements["siblings", "b", "k"] = KeyPlacement(
         bucket="b", key="k", primaries=NAMES, stand_ins=()
     )
     assert {state.node for state in await stage.dump_replicas()} == {"n1", "n3"}

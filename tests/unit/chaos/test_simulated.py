@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.rules import lost_writes, primaries
 from chaos.checkers.rules.fault_effects import LOSS_PROBE_STALLS
@@ -171,4 +171,4 @@ def test_experiment_detects_detached_write_that_replaces_its_siblings(name, tmp_
     racing = [flow for flow in plan.load if flow.workload is RacingAdds]  # the rest is expensive
     with BUGS["detached_write_replaces_its_siblings"]():
         _, broken = simulated(replace(plan, load=racing, calm_s=0.2, after_s=0.2), tmp_path)
-    assert broken[lost_writes.RULE.name].verdict is Verdict.FAIL
+    assert broken[lost_writes.RULE.name].verdict is LabVerdict.FAIL

@@ -11,7 +11,7 @@ from chaos.checkers.recordings.recording import LATE, RecordedFault, TimeBounds
 from chaos.clusters.local import waiting
 from chaos.errors import ClusterError, NodeLost, SettingError
 from chaos.experiments.trial import context
-from chaos.experiments.trial.context import Traffic, TrialContext
+from chaos.experiments.trial.context import ClientTraffic, TrialContext
 from chaos.experiments.trial.run_plan import run_plan
 from chaos.experiments.trial.sampling import WATCHED_MAX
 from chaos.faults.fault import Fault
@@ -316,7 +316,9 @@ async def test_workloads_are_prepared_once(cluster: Cluster) -> None:
     stage, known, new = cluster.stage(), Steps("known"), Steps("new")
     await stage.prepare(known)
     for _ in range(2):
-        async with stage.run_load(*(Traffic(workload=each, rate_hz=100) for each in (known, new))):
+        async with stage.run_load(
+            *(ClientTraffic(workload=each, rate_hz=100) for each in (known, new))
+        ):
             pass
     assert (known.prepared, new.prepared) == (1, 1)
     assert set(stage.placements) == {*known.object_keys(), *new.object_keys()}
@@ -332,7 +334,10 @@ async def test_watched_objects_are_capped(cluster: Cluster) -> None:
 
 async def test_load_runs_within_context_and_counts_arrivals(cluster: Cluster) -> None:
     stage, workload = cluster.stage(), Steps()
-    async with stage.run_load(Traffic(workload=workload, rate_hz=500)) as load, asyncio.timeout(5):
+    async with (
+        stage.run_load(ClientTraffic(workload=workload, rate_hz=500)) as load,
+        asyncio.timeout(5),
+    ):
         await workload.begun.wait()
     assert names(stage) == ["warm"]
     once = load.sent
@@ -340,7 +345,10 @@ async def test_load_runs_within_context_and_counts_arrivals(cluster: Cluster) ->
     assert stage.figures["arrivals never sent"] == 0
     assert stage.figures["arrivals whose turn never came"] == 0
     workload.begun.clear()
-    async with stage.run_load(Traffic(workload=workload, rate_hz=500)) as load, asyncio.timeout(5):
+    async with (
+        stage.run_load(ClientTraffic(workload=workload, rate_hz=500)) as load,
+        asyncio.timeout(5),
+    ):
         await workload.begun.wait()
     assert stage.figures["arrivals"] == once + load.sent
 
@@ -349,7 +357,10 @@ async def test_aborted_load_still_records_lateness(cluster):
     stage, workload = cluster.stage(), Steps()
 
     async def lose_a_node():
-        async with stage.run_load(Traffic(workload=workload, rate_hz=500)), asyncio.timeout(5):
+        async with (
+            stage.run_load(ClientTraffic(workload=workload, rate_hz=500)),
+            asyncio.timeout(5),
+        ):
             await workload.begun.wait()
             raise NodeLost("n1 did not come back")
 

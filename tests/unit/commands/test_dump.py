@@ -480,7 +480,7 @@ async def test_flush_during_a_roll_back_is_undone_only_with_before(monkeypatch):
 
 async def test_roll_back_holds_tombstones_while_it_skips_unselected_pages(monkeypatch):
     now_ms = STARTED_AT_MS
-    states_in = restore_pages.KeyFilter.states_in
+    states_in = restore_pages.RestoreSelection.states_in
 
     def slowly(keys, page):
         nonlocal now_ms
@@ -491,7 +491,7 @@ async def test_roll_back_holds_tombstones_while_it_skips_unselected_pages(monkey
         monkeypatch.setattr(dump_reader, "PAGE_S", 0.0)
         await own.run("dump", str(DUMP))
         await own.bucket.delete_many(NAMES)
-        monkeypatch.setattr(restore_pages.KeyFilter, "states_in", slowly)
+        monkeypatch.setattr(restore_pages.RestoreSelection, "states_in", slowly)
         monkeypatch.setattr(restore_pages, "RENEWAL_MS", 0)
         for name in ("k1", "k2"):
             selection = "--bucket", "b", "--key", name

@@ -23,8 +23,8 @@ from click.testing import CliRunner
 from dynamo.cli import main
 from dynamo.commands.prepare import directory
 from dynamo.commands.prepare.site import (
-    Machine,
     PrepareArguments,
+    SiteMachine,
     new_deployment,
     parse_machine,
     update_deployment,
@@ -41,7 +41,7 @@ from dynamo.tls.certificates import NodeCertificates
 THREE = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 FIRST = (*THREE, "--balancer", "10.0.0.10", "--partitions", "64")
 LISTS = {"admin.env", "haproxy/haproxy.cfg", "prometheus/dynamo-nodes.yml", "dump/nightly"}
-SITE = new_deployment("shop", PrepareArguments([*map(Machine, THREE)], ["front"]), 64)
+SITE = new_deployment("shop", PrepareArguments([*map(SiteMachine, THREE)], ["front"]), 64)
 
 
 def prepare(shop, *words, status=0, typed=None):
@@ -188,14 +188,14 @@ def test_partition_count_must_be_given_or_prompted(tmp_path):
     [
         PrepareArguments(fixed={"partitions": 128}),
         PrepareArguments(fixed={"redis_port": 7000}),
-        PrepareArguments([Machine("10.0.0.1", "rack1")]),
-        PrepareArguments([Machine("10.0.0.4", "rack1")]),
-        PrepareArguments([Machine("10.0.0.4"), Machine("10.0.0.4")]),
-        PrepareArguments([Machine("front")]),
+        PrepareArguments([SiteMachine("10.0.0.1", "rack1")]),
+        PrepareArguments([SiteMachine("10.0.0.4", "rack1")]),
+        PrepareArguments([SiteMachine("10.0.0.4"), SiteMachine("10.0.0.4")]),
+        PrepareArguments([SiteMachine("front")]),
         PrepareArguments(balancers=["10.0.0.2"]),
         PrepareArguments(without=["n4"]),
         PrepareArguments(without=["n1", "n2", "n3"]),
-        PrepareArguments([Machine("10.0.0.1")], without=["n1"]),
+        PrepareArguments([SiteMachine("10.0.0.1")], without=["n1"]),
     ],
 )
 def test_contradictory_options_are_rejected(wish):
@@ -345,7 +345,7 @@ def test_interrupt_leaves_no_partial_files(shop, monkeypatch):
 
 
 def test_parse_machine_accepts_bracketed_ipv6():
-    assert parse_machine("[FD00:0::1]=rack1") == Machine("fd00::1", "rack1")
+    assert parse_machine("[FD00:0::1]=rack1") == SiteMachine("fd00::1", "rack1")
     for wrong in ("[fd00::1]:8098", "[fd00::1", "[db1]"):
         with pytest.raises(ConfigError):
             parse_machine(wrong)

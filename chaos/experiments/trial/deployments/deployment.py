@@ -16,7 +16,7 @@ from chaos.errors import MeshError
 from chaos.experiments.trial.last_reads import read_every_key
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.faults.links import Link
-from chaos.workloads.clients.lab_client import RequestLog
+from chaos.workloads.clients.lab_client import TrialRequests
 from chaos.workloads.clients.redis import RedisServers
 from dynamo.core.ids import Address
 from dynamo.credentials import NO_LOGIN
@@ -85,7 +85,7 @@ class Deployment(ABC):
         self,
         places: Mapping[ObjectKey, ConsistencyMode],
         nodes: Sequence[str],
-        history: RequestLog,
+        history: TrialRequests,
         timeout_s: float,
     ) -> tuple[Operation, ...]:
         """Read each object in its mode, bypassing the proxies. Returns failed attempts too."""

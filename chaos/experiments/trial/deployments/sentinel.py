@@ -28,8 +28,14 @@ from chaos.experiments.trial.deployments.deployment import ClusterOverrides, Pro
 from chaos.experiments.trial.plan import ClientPlan
 from chaos.faults.links import Link, all_links
 from chaos.system import IS_LINUX
-from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, RequestLog
-from chaos.workloads.clients.redis import MASTER_NAME, CommandError, RedisClient, RedisServers, Word
+from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, TrialRequests
+from chaos.workloads.clients.redis import (
+    MASTER_NAME,
+    CommandError,
+    LabRedisClient,
+    RedisServers,
+    Word,
+)
 from chaos.workloads.logins import send_to_master
 from dynamo.core.ids import Address, NodeId
 from dynamo.local.server_process import ServerProcess
@@ -61,7 +67,7 @@ def find_server_program() -> str:
 async def _ask(port: int, *words: Word) -> object:
     """Send a command directly to a server, and return its reply; None if there is none."""
     servers = RedisServers(addresses={"it": Address(HOST, port)})
-    async with aclosing(RedisClient(servers, _ASK_S_MAX)) as client:
+    async with aclosing(LabRedisClient(servers, _ASK_S_MAX)) as client:
         with suppress(CommandError):
             return await client.ask("it", 0, *words)
     return None
@@ -188,7 +194,7 @@ class RedisWithSentinel(ProxiedDeployment):
         self,
         places: Mapping[ObjectKey, ConsistencyMode],
         nodes: Sequence[str],
-        history: RequestLog,
+        history: TrialRequests,
         timeout_s: float,
     ) -> tuple[Operation, ...]:
         servers = self._servers({name: Address(HOST, port) for name, port in self._own.items()})

@@ -18,7 +18,7 @@ from dynamo.core.reports.wording import pluralize
 from dynamo.errors import CodecError, DynamoError
 from dynamo.features.dumps.commands.dump_checks import print_gaps, print_omitted_keys
 from dynamo.features.dumps.commands.dump_requests import key_selection_of, with_dump_options
-from dynamo.features.dumps.commands.restore_pages import KeyFilter, RestoreRun
+from dynamo.features.dumps.commands.restore_pages import RestoreRun, RestoreSelection
 from dynamo.features.dumps.commands.restore_properties import buckets_of
 from dynamo.features.dumps.commands.restore_report import RestoreReport
 from dynamo.features.dumps.commands.transfer.lines import COMPRESSED
@@ -143,7 +143,7 @@ def restore(
         raise click.UsageError("--key cannot be empty")
     if check and (dry_run or roll_back or before_ms is not None):
         raise click.UsageError("--check reads only the file; use --dry-run to preview a restore")
-    keys = KeyFilter(selection, list(map(name_bytes, names)))
+    keys = RestoreSelection(selection, list(map(name_bytes, names)))
     if file.isatty():
         raise click.UsageError("cannot read a dump from a terminal; use a pipe or specify a file")
     buckets: set[Bucket] = set()
@@ -216,7 +216,7 @@ def _open_reader(file: BinaryIO) -> FrameReader:
     return FrameReader(read)
 
 
-def _verify_dump(reader: FrameReader, wanted: KeyFilter) -> tuple[str, int, set[Bucket]]:
+def _verify_dump(reader: FrameReader, wanted: RestoreSelection) -> tuple[str, int, set[Bucket]]:
     """Read a whole dump. Returns its description, how many selected keys it omits, and its buckets.
 
     Raises:

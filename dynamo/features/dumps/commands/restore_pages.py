@@ -35,7 +35,7 @@ _SOME_KEYS: Final = KeySelection(prefix=b"-")
 """Ends a run without recording that the cluster has had the keys, as any prefix does."""
 
 
-class KeyFilter:
+class RestoreSelection:
     """The keys that `--type`, `--bucket`, `--prefix` and `--key` select.
 
     Attributes:
@@ -91,7 +91,7 @@ class RestoreRun:
         sent_s: when the last request was sent, by the monotonic clock.
     """
 
-    keys: KeyFilter
+    keys: RestoreSelection
     report: RestoreReport
     retry_s: float
     undelete: bool

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dynamo.api.client_source import ClientSource, current_client
 from dynamo.api.datatypes import DatatypeService
 from dynamo.api.fairness.gate import AdmissionGate
-from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SEAT_BYTES, SMALL, Ticket
+from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SEAT_BYTES, SMALL, AdmissionTicket
 from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
 from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.api.objects import ObjectService
@@ -354,7 +354,7 @@ class OperationRunner:
         steps: Sequence[Step],
         timeout_s: float,
         memory: AnswerMemoryReservation | None,
-        ticket: Ticket,
+        ticket: AdmissionTicket,
     ) -> list[Done]:
         """Run reads of several keys. The repetitions share a second timeout of the same length.
 
@@ -390,7 +390,7 @@ class OperationRunner:
         steps: Sequence[Step],
         timeout_s: float,
         memory: AnswerMemoryReservation | None,
-        ticket: Ticket,
+        ticket: AdmissionTicket,
         order: PipelineOrder | None = None,
         commands: Sequence[int] | None = None,
         *,
@@ -450,7 +450,7 @@ class OperationRunner:
         client: ClientSource | None,
         input_bytes: int | None,
         is_write: bool = False,
-    ) -> Ticket:
+    ) -> AdmissionTicket:
         """Admit steps as one request to the bucket of the first, or raise `Overloaded`."""
         key = steps[0][0]
         is_write |= _may_change([operation for _, operations in steps for operation in operations])

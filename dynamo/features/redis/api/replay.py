@@ -53,7 +53,7 @@ from dynamo.features.redis.rules.scripts import (
     ScriptInputs,
     failed_script_result,
 )
-from dynamo.node.transactions.attempt import Decision, Operations, Outcomes
+from dynamo.node.transactions.attempt import NextOperations, Operations, Outcomes
 from dynamo.node.transactions.queue import KEYS_MAX
 
 OPERATIONS_MAX: Final = 2**16
@@ -123,14 +123,14 @@ class ProgramReplay(Generic[_T]):
         self._inputs = draw_inputs()
         self._contents: dict[Key, bytes] = {}
         self._failed_scripts: dict[int, tuple[Result, list[Key]]] = {}
-        self._decision = Decision({}, is_final=False)
+        self._decision = NextOperations({}, is_final=False)
         self._run_count = self._steps = 0
 
     def first_operations(self, key: Key) -> tuple[Operation, ...]:
         """The operations that read a key."""
         return (self._checks[key], READ_KEY) if key in self._checks else (READ_KEY,)
 
-    def decide(self, asked: Operations, outcomes: Outcomes) -> Decision:
+    def decide(self, asked: Operations, outcomes: Outcomes) -> NextOperations:
         """The operations to run next, given the outcomes of the `asked` ones."""
         known = {}
         for key, results in outcomes.items():
@@ -150,7 +150,7 @@ class ProgramReplay(Generic[_T]):
             if not run.guess_count or one.is_guessed
         }
         operations = {key: self.first_operations(key) for key in self._checks} | operations
-        self._decision = Decision(operations, not run.guess_count, run.written_bytes)
+        self._decision = NextOperations(operations, not run.guess_count, run.written_bytes)
         return self._decision
 
     def _run(self, known: Mapping[Key, _Known]) -> "_Run":

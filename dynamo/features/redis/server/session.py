@@ -41,7 +41,7 @@ from dynamo.features.redis.server.commands import handshake, slowlog, subscripti
 from dynamo.features.redis.server.commands.command import TIMEOUT_S, RedisClient
 from dynamo.features.redis.server.commands.table import Command, find_command
 from dynamo.features.redis.server.parser import CommandLimits, MalformedCommand, Parser
-from dynamo.features.redis.server.transaction import Transaction, error_for_each_command
+from dynamo.features.redis.server.transaction import QueuedCommands, error_for_each_command
 from dynamo.features.redis.server.write_order import BatchFootprint
 
 BATCH_MAX: Final = 64
@@ -106,7 +106,7 @@ class RedisSession:
         self._parser = Parser()
         self.feed = self._parser.feed
         self._limits = CommandLimits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
-        self._transaction: Transaction | None = None
+        self._transaction: QueuedCommands | None = None
         # Commands that wait for a later batch: first the planned ones, then the last one parsed.
         self._deferred: deque[_PlannedCommand] = deque()
         self._deferred_bytes = 0
@@ -605,7 +605,7 @@ class RedisSession:
                 self._client.is_closing = True
             case "multi" if transaction is None:
                 reads_each_reply = not (self.has_more_input() or self._client.library)
-                self._transaction = Transaction(reads_each_reply=reads_each_reply)
+                self._transaction = QueuedCommands(reads_each_reply=reads_each_reply)
             case "multi":
                 return constant_reply_plan(Failure("ERR MULTI calls can not be nested"))
             case "exec" if len(words) > 1:
@@ -629,7 +629,7 @@ class RedisSession:
                 return constant_reply_plan(_QUEUED)
         return constant_reply_plan(OK)
 
-    def _queue(self, transaction: Transaction, command: Command, words: Words) -> None:
+    def _queue(self, transaction: QueuedCommands, command: Command, words: Words) -> None:
         # StackExchange.Redis selects its database again after each script.
         if command.name == "select" and handshake.parse_database(words) == self._client.database:
             command = replace(command, plan=lambda _client, _words: constant_reply_plan(OK))
@@ -652,7 +652,7 @@ class RedisSession:
         if failed is not None and failed.name in ("exec", "discard"):
             self._end_transaction()
         else:
-            self._transaction = Transaction(is_aborted=True)
+            self._transaction = QueuedCommands(is_aborted=True)
 
     def _end_transaction(self) -> None:
         self._transaction = self._client.watched = None

@@ -13,7 +13,7 @@ from dynamo.features.redis.server.parser import CommandLimits
 
 
 @dataclass(slots=True)
-class Transaction:
+class QueuedCommands:
     """The commands that a client has queued, and the permissions that they need.
 
     Attributes:

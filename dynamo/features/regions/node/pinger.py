@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.core.ids import is_node_id
-from dynamo.core.regions.confirmations import Receipt
+from dynamo.core.regions.confirmations import DeliveryReport
 from dynamo.core.regions.region_config import RegionId, Share, decode_region_record
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.features.regions.messages.requests import RegionPingReply, RegionShares
@@ -135,7 +135,7 @@ class RegionPinger:
             if share := self._local.config.share_with_region(origin, region):
                 # This region must have received the writes too, since it also makes updates.
                 here_ms = facts.expiries_final_until_ms(share.prefix, self._time.now_ms())
-                receipt = Receipt(pong.now_ms, min(there_ms, here_ms))
+                receipt = DeliveryReport(pong.now_ms, min(there_ms, here_ms))
                 facts.confirmations[origin, region].record(
                     receipt, pong.delivered_ms, stragglers_ms
                 )

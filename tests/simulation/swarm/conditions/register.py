@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 
 from chaos.checkers.linearizability.compare_and_set import (
     MISSING,
-    KeyRequest,
+    ObservedRequest,
     Version,
     find_unexplained_response,
 )
@@ -77,7 +77,10 @@ def broken_rules(history, error_s):
     history = [one for one in history if one.outcome is not Outcome.FAILED]
     if found := [*_wrong_tokens(history)]:
         return [(rule, _listed(text, history)) for rule, text in found[:1]]
-    requests = [KeyRequest(*(getattr(one, name) for name in KeyRequest._fields)) for one in history]
+    requests = [
+        ObservedRequest(*(getattr(one, name) for name in ObservedRequest._fields))
+        for one in history
+    ]
     wrong = find_unexplained_response(requests, clock_error_s=error_s, steps_max=STEPS_MAX)
     if isinstance(wrong, SearchGivenUp):
         raise SearchTooLong

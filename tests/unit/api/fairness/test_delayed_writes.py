@@ -2,9 +2,9 @@
 
 import pytest
 
-from dynamo.api.fairness.delayed_writes import Presence, may_write_start
+from dynamo.api.fairness.delayed_writes import ClientPresence, may_write_start
 
-OPEN, UNKNOWN, ENDED = Presence.OPEN, Presence.UNKNOWN, Presence.ENDED
+OPEN, UNKNOWN, ENDED = ClientPresence.OPEN, ClientPresence.UNKNOWN, ClientPresence.ENDED
 
 
 @pytest.mark.parametrize(
@@ -22,6 +22,6 @@ OPEN, UNKNOWN, ENDED = Presence.OPEN, Presence.UNKNOWN, Presence.ENDED
 def test_longer_delay_requires_more_evidence_of_the_client(waited_s, stalled_s, allowed):
     assert allowed == {
         presence
-        for presence in Presence
+        for presence in ClientPresence
         if may_write_start(presence, waited_s=waited_s, stalled_s=stalled_s)
     }

@@ -1,7 +1,7 @@
 """Histories made by hand, a line for each operation."""
 
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 
 SIBLINGS = ConsistencyMode(r=2, w=2, sloppy=False)
 LWW = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
@@ -23,7 +23,7 @@ class ByHand:
         *,
         by: str = "c1",
         after: int | None = None,
-        outcome: Outcome = Outcome.OK,
+        outcome: RequestOutcome = RequestOutcome.OK,
         key: str = "k",
         shown: tuple[str, ...] | None = None,
     ) -> int:
@@ -36,7 +36,7 @@ class ByHand:
         *,
         by: str = "c1",
         after: int | None = None,
-        outcome: Outcome = Outcome.OK,
+        outcome: RequestOutcome = RequestOutcome.OK,
         key: str = "k",
     ) -> int:
         text = f"deletion {len(self.operations)}"
@@ -50,7 +50,7 @@ class ByHand:
         by: str = "c2",
         key: str = "k",
         deleted: bool = False,
-        outcome: Outcome = Outcome.OK,
+        outcome: RequestOutcome = RequestOutcome.OK,
         side: str = "A",
     ) -> int:
         return self._add(
@@ -60,7 +60,7 @@ class ByHand:
             by,
             outcome,
             key,
-            shown if outcome is Outcome.OK else None,
+            shown if outcome is RequestOutcome.OK else None,
             deleted=deleted,
             side=side,
         )
@@ -71,7 +71,7 @@ class ByHand:
         from_s: float,
         until_s: float,
         by: str,
-        outcome: Outcome,
+        outcome: RequestOutcome,
         key: str,
         shown: tuple[str, ...] | None,
         written: str | None = None,

@@ -19,11 +19,11 @@ from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
     ClusterSample,
+    KeyPlacement,
     Operation,
-    Outcome,
-    Placement,
     RecordedFault,
     ReplicaState,
+    RequestOutcome,
     SelfTestResult,
     StoredSibling,
     TimeBounds,
@@ -39,7 +39,7 @@ PRIMARIES = NODES[:3]
 SIBLINGS = ConsistencyMode(r=2, w=2, sloppy=False)
 LWW = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
 
-OK, FAIL, INFO = Outcome.OK, Outcome.FAIL, Outcome.INFO
+OK, FAIL, INFO = RequestOutcome.OK, RequestOutcome.FAIL, RequestOutcome.INFO
 
 
 class How(TypedDict, total=False):
@@ -52,7 +52,7 @@ class How(TypedDict, total=False):
     by: str
     after: Operation | None
     node: str
-    outcome: Outcome
+    outcome: RequestOutcome
     at: tuple[float, float]
     shows: Iterable[Operation | str]
     acks: int
@@ -178,9 +178,9 @@ class HistoryBuilder:
         )
 
 
-def placed(key: str) -> Placement:
+def placed(key: str) -> KeyPlacement:
     """The primaries of a key: the same for all."""
-    return Placement(bucket="b", key=key, primaries=PRIMARIES, stand_ins=NODES[3:])
+    return KeyPlacement(bucket="b", key=key, primaries=PRIMARIES, stand_ins=NODES[3:])
 
 
 def text_of(value: Operation | str | StoredSibling) -> str:

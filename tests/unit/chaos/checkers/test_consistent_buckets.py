@@ -2,16 +2,22 @@
 
 import pytest
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import CONSISTENT
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial, TrialMetadata
+from chaos.checkers.recordings.recording import (
+    Action,
+    Operation,
+    RequestOutcome,
+    Trial,
+    TrialMetadata,
+)
 from chaos.checkers.rules import consistent_buckets
 
-OUTCOMES = {204: Outcome.OK, 412: Outcome.FAIL, 503: Outcome.INFO}
+OUTCOMES = {204: RequestOutcome.OK, 412: RequestOutcome.FAIL, 503: RequestOutcome.INFO}
 
 
 def get(at_s, *shown):
-    return {"action": Action.GET, "at_s": at_s, "shown": shown, "outcome": Outcome.OK}
+    return {"action": Action.GET, "at_s": at_s, "shown": shown, "outcome": RequestOutcome.OK}
 
 
 def put(at_s, value, based_on=None, status=204, action=Action.PUT):
@@ -51,7 +57,7 @@ def verdict_of(*requests):
     ],
 )
 def test_one_successful_compare_and_set_per_value_passes(requests):
-    assert verdict_of(*requests) is Verdict.PASS
+    assert verdict_of(*requests) is LabVerdict.PASS
 
 
 @pytest.mark.parametrize(
@@ -70,4 +76,4 @@ def test_one_successful_compare_and_set_per_value_passes(requests):
 )
 @pytest.mark.violates("consistent_buckets.RULE")
 def test_incorrect_compare_and_set_result_fails(requests):
-    assert verdict_of(*requests) is Verdict.FAIL
+    assert verdict_of(*requests) is LabVerdict.FAIL

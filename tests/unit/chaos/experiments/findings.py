@@ -5,7 +5,7 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import astuple
 
-from chaos.checkers.findings import Findings, Table
+from chaos.checkers.findings import Findings, ReportTable
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.recording import ClusterSample
 from chaos.report.sentences import describe_findings
@@ -32,7 +32,7 @@ def observed(findings: Findings, *names: str) -> list[tuple]:
     return [tuple(values[name] for name in names) for values in own]
 
 
-def rows(table: Table) -> list[tuple]:
+def rows(table: ReportTable) -> list[tuple]:
     return [tuple(record.values()) for record in table.records]
 
 

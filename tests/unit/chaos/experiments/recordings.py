@@ -8,10 +8,10 @@ import msgspec
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
+    KeyPlacement,
     Operation,
-    Outcome,
-    Placement,
     Recording,
+    RequestOutcome,
     RunMetadata,
     Trial,
 )
@@ -79,7 +79,7 @@ class Cut:
                     intended_s=moment_s,
                     invoked_s=moment_s,
                     returned_s=moment_s + took_s,
-                    outcome=Outcome.OK if answered else Outcome.INFO,
+                    outcome=RequestOutcome.OK if answered else RequestOutcome.INFO,
                     error=error if error or answered else "no quorum",
                 )
             )
@@ -94,7 +94,7 @@ class Cut:
             "faults": (fault("cut", 10.0, 20.0, *map(str, split(list(self.sides.values())))),),
             "marks": marks(broken=10.0, settled=12.0, healed=20.0),
             "placements": (
-                Placement(bucket="b", key="k", primaries=self.primaries, stand_ins=stand_ins),
+                KeyPlacement(bucket="b", key="k", primaries=self.primaries, stand_ins=stand_ins),
             ),
         }
         return HistoryBuilder(operations=self.operations, head=head).trial()

@@ -11,9 +11,9 @@ from chaos.checkers.recordings.recording import (
     Action,
     ClusterSample,
     Operation,
-    Outcome,
     RecordedFault,
     ReplicaState,
+    RequestOutcome,
     StoredSibling,
     Trial,
 )
@@ -64,7 +64,7 @@ class Sets:
 
     def refused(self, of: Kept, by: str, at_s: float) -> Operation:
         """A read that was not answered."""
-        return self._add(Action.GET, of, by, at_s, outcome=Outcome.INFO)
+        return self._add(Action.GET, of, by, at_s, outcome=RequestOutcome.INFO)
 
     def write(
         self,
@@ -74,7 +74,7 @@ class Sets:
         items: str,
         *,
         after: Operation | None = None,
-        outcome: Outcome = Outcome.OK,
+        outcome: RequestOutcome = RequestOutcome.OK,
     ) -> Operation:
         number = len(self.operations)
         text = str(
@@ -132,7 +132,7 @@ class Sets:
         by: str,
         at_s: float,
         *,
-        outcome: Outcome = Outcome.OK,
+        outcome: RequestOutcome = RequestOutcome.OK,
         shown: tuple[str, ...] | None = None,
         written: str | None = None,
         after: Operation | None = None,

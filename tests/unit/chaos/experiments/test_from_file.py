@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.cli import main
 from chaos.clusters.cluster import OLD_DISKS_REFUSED
@@ -270,9 +270,9 @@ def test_optional_fields_are_applied_to_plan(read):
 @pytest.mark.parametrize(
     ("refusals", "verdict"),
     [
-        (1, Verdict.PASS),
+        (1, LabVerdict.PASS),
         pytest.param(
-            0, Verdict.FAIL, marks=pytest.mark.violates("from_file.ROLLED_BACK_DISK_IS_REJECTED")
+            0, LabVerdict.FAIL, marks=pytest.mark.violates("from_file.ROLLED_BACK_DISK_IS_REJECTED")
         ),
     ],
 )

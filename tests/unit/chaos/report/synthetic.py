@@ -9,22 +9,22 @@ from chaos.checkers.findings import (
     CapMapPoint,
     Findings,
     Measurement,
+    ReportTable,
     RequestDiagram,
     RunJudgement,
     StalenessCurve,
     StalenessPoint,
-    Table,
     make_observation,
 )
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
     ClusterSample,
     Operation,
-    Outcome,
     RecordedFault,
     Recording,
+    RequestOutcome,
     RunMetadata,
     SelfTestResult,
     TimeBounds,
@@ -143,22 +143,24 @@ def _operation(rng: random.Random, index: int, at_s: float, mode: str, side: str
         invoked_s=at_s + 0.0005 * rng.random(),
         returned_s=at_s + latency_s,
         outcome=outcome,
-        status=200 if outcome is Outcome.OK else 503,
-        error=None if outcome is Outcome.OK else "2 replicas needed, 1 reached",
+        status=200 if outcome is RequestOutcome.OK else 503,
+        error=None if outcome is RequestOutcome.OK else "2 replicas needed, 1 reached",
         written=str(TaggedValue(key, client, index)) if action is Action.PUT else None,
         based_on=index - 4 if action is Action.PUT and index % 3 and index > 4 else None,
-        shown=shown if action is Action.GET and outcome is Outcome.OK else None,
+        shown=shown if action is Action.GET and outcome is RequestOutcome.OK else None,
     )
 
 
-def _came_of_it(rng: random.Random, at_s: float, mode: str, side: str) -> tuple[Outcome, float]:
+def _came_of_it(
+    rng: random.Random, at_s: float, mode: str, side: str
+) -> tuple[RequestOutcome, float]:
     usual_s = rng.lognormvariate(-5.6, 0.5)
     if not CUT_S < at_s < HEALED_S or 100 * rng.random() < _ANSWERED.get((mode, side), 100.0):
         slow = CUT_S < at_s < SETTLED_S and rng.random() < 0.4
-        return Outcome.OK, usual_s + (0.5 if slow else 0)
+        return RequestOutcome.OK, usual_s + (0.5 if slow else 0)
     if at_s < SETTLED_S:
-        return Outcome.INFO, 1 + usual_s
-    return Outcome.FAIL, usual_s
+        return RequestOutcome.INFO, 1 + usual_s
+    return RequestOutcome.FAIL, usual_s
 
 
 def _samples(rng: random.Random) -> tuple[ClusterSample, ...]:
@@ -187,14 +189,14 @@ def _samples(rng: random.Random) -> tuple[ClusterSample, ...]:
 def _notes(trial: Trial, rng: random.Random) -> Anomalies:
     during = [one for one in trial.operations if CUT_S < one.invoked_s < HEALED_S + 1]
     read = [one for one in during if one.shown is not None and "1/1" in one.mode]
-    written = [one for one in during if one.is_write and one.outcome is Outcome.OK]
+    written = [one for one in during if one.is_write and one.outcome is RequestOutcome.OK]
     return Anomalies(
         stale=frozenset(one.index for one in read if rng.random() < 0.3),
         lost=frozenset(one.index for one in written if rng.random() < 0.01),
     )
 
 
-def judgement_of(recording: Recording, verdict: Verdict = Verdict.PASS) -> RunJudgement:
+def judgement_of(recording: Recording, verdict: LabVerdict = LabVerdict.PASS) -> RunJudgement:
     """What would be concluded from it, every kind of finding included."""
     run = recording.run
     return RunJudgement(
@@ -214,7 +216,7 @@ def judgement_of(recording: Recording, verdict: Verdict = Verdict.PASS) -> RunJu
     )
 
 
-def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
+def _findings(trials: Sequence[str], verdict: LabVerdict) -> Findings:
     rng = random.Random(3)
     return Findings(
         observations=(
@@ -266,7 +268,7 @@ def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
         lanes=(_lanes(trials[0]),),
         cap_whole_fault=cap_dots(rng),
         tables=(
-            Table(
+            ReportTable(
                 title="Where the time went",
                 description="Cutting and mending are quick beside what follows.",
                 records=({"what": "cut", "took_ms": 14.2}, {"what": "mend", "took_ms": 9.1}),
@@ -275,28 +277,28 @@ def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
     )
 
 
-def _rules(trial: str, verdict: Verdict) -> list[RuleOutcome]:
+def _rules(trial: str, verdict: LabVerdict) -> list[RuleOutcome]:
     return [
         RuleOutcome(
             rule="no acknowledged write is lost",
-            verdict=Verdict.FAIL if verdict is Verdict.FAIL else Verdict.PASS,
+            verdict=LabVerdict.FAIL if verdict is LabVerdict.FAIL else LabVerdict.PASS,
             remark="All 2,911 acknowledged writes are there, or were replaced knowingly."
-            if verdict is not Verdict.FAIL
+            if verdict is not LabVerdict.FAIL
             else "3 of 2,911 acknowledged writes are nowhere: #1507 by ca2 on k17, and 2 more.",
             trial=trial,
-            evidence=(1507,) if verdict is Verdict.FAIL else (),
+            evidence=(1507,) if verdict is LabVerdict.FAIL else (),
         ),
         RuleOutcome(
             rule="replicas converge after the load stops",
-            verdict=Verdict.PASS,
+            verdict=LabVerdict.PASS,
             remark="All 1,000 objects were alike 2.2 s after the healing; 60 s were allowed.",
             trial=trial,
         ),
         RuleOutcome(
             rule="every fault did something",
-            verdict=Verdict.INVALID if verdict is Verdict.INVALID else Verdict.PASS,
+            verdict=LabVerdict.INVALID if verdict is LabVerdict.INVALID else LabVerdict.PASS,
             remark="The cut changed nothing that could be seen."
-            if verdict is Verdict.INVALID
+            if verdict is LabVerdict.INVALID
             else "The cut took 3 of 5 nodes out of sight on side A.",
             trial=trial,
         ),

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_of_run
+from chaos.checkers.outcomes import Breach, LabVerdict, Rule, RuleOutcome, verdict_of_run
 from chaos.checkers.recordings.recording import StoredSibling
 from chaos.checkers.rules import convergence, integrity, lost_writes, quorum_intersection
 from chaos.checkers.rules.standard import check_standard_rules
@@ -129,9 +129,9 @@ def test_page_and_terminal_show_failed_rule_and_counterexample():
 
 def test_banner_omits_failure_caused_by_unreliable_trial():
     rules = (
-        RuleOutcome(rule="sent", verdict=Verdict.INVALID, remark="", trial="t"),
-        RuleOutcome(rule="quick", verdict=Verdict.FAIL, remark="", trial="t"),
-        RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="", trial="t", is_safety=True),
+        RuleOutcome(rule="sent", verdict=LabVerdict.INVALID, remark="", trial="t"),
+        RuleOutcome(rule="quick", verdict=LabVerdict.FAIL, remark="", trial="t"),
+        RuleOutcome(rule="kept", verdict=LabVerdict.FAIL, remark="", trial="t", is_safety=True),
     )
-    assert explain_verdict(Verdict.FAIL, rules) == "Violated: “kept”."
-    assert "“sent”" in explain_verdict(Verdict.INVALID, rules[:2])
+    assert explain_verdict(LabVerdict.FAIL, rules) == "Violated: “kept”."
+    assert "“sent”" in explain_verdict(LabVerdict.INVALID, rules[:2])

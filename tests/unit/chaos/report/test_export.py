@@ -13,14 +13,14 @@ from chaos.checkers.findings import (
     RunJudgement,
     make_observation,
 )
-from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict
+from chaos.checkers.outcomes import Breach, LabVerdict, Rule, RuleOutcome
 from chaos.report.export import encode_junit, encode_summary
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 
 RECORDING, _ = recording_of(rate=5)
 
 
-def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> RunJudgement:
+def judged(verdict: LabVerdict, *rules: RuleOutcome, measured: float = 41.0) -> RunJudgement:
     figures = (
         Measurement(name="answered_percent", measured=measured, predicted=40.0, tolerance=3.0),
         Measurement(name="only_measured", measured=1.0),
@@ -63,7 +63,9 @@ def counts(suite: ElementTree.Element) -> tuple[int, ...]:
 
 
 def test_junit_has_test_cases_for_overall_result_and_each_check() -> None:
-    suite = suite_of(judged(Verdict.PASS, RuleOutcome(rule="r", verdict=Verdict.PASS, remark="s")))
+    suite = suite_of(
+        judged(LabVerdict.PASS, RuleOutcome(rule="r", verdict=LabVerdict.PASS, remark="s"))
+    )
     assert counts(suite) == (4, 0, 0, 0)
     assert [case.attrib["name"] for case in suite.findall("testcase")] == [
         "verdict",
@@ -74,8 +76,8 @@ def test_junit_has_test_cases_for_overall_result_and_each_check() -> None:
 
 
 def test_junit_reports_failures_with_messages() -> None:
-    broken = RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="#7 is gone.", trial="drop")
-    suite = suite_of(judged(Verdict.FAIL, broken, measured=50.0))
+    broken = RuleOutcome(rule="kept", verdict=LabVerdict.FAIL, remark="#7 is gone.", trial="drop")
+    suite = suite_of(judged(LabVerdict.FAIL, broken, measured=50.0))
     assert counts(suite) == (4, 4, 0, 0)
     case = suite.find("testcase[@name='kept']")
     assert case is not None
@@ -84,21 +86,21 @@ def test_junit_reports_failures_with_messages() -> None:
 
 
 def test_junit_reports_invalid_run_as_error_and_skips_predictions() -> None:
-    suite = suite_of(judged(Verdict.INVALID, measured=50.0))
+    suite = suite_of(judged(LabVerdict.INVALID, measured=50.0))
     assert counts(suite) == (3, 0, 1, 2)
 
 
-@pytest.mark.parametrize("verdict", [Verdict.PASS, Verdict.FAIL, Verdict.INVALID])
-def test_junit_without_findings_follows_verdict(verdict: Verdict) -> None:
+@pytest.mark.parametrize("verdict", [LabVerdict.PASS, LabVerdict.FAIL, LabVerdict.INVALID])
+def test_junit_without_findings_follows_verdict(verdict: LabVerdict) -> None:
     judgement = msgspec.structs.replace(judged(verdict), findings=Findings())
     green = counts(suite_of(judgement))[1:3] == (0, 0)
-    assert green == (verdict is Verdict.PASS)
+    assert green == (verdict is LabVerdict.PASS)
 
 
 def test_junit_handles_invalid_xml_characters() -> None:
     text = "\x00\x1b[31m\ud800<&>\"'"
     suite = suite_of(
-        judged(Verdict.FAIL, RuleOutcome(rule=text, verdict=Verdict.FAIL, remark=text))
+        judged(LabVerdict.FAIL, RuleOutcome(rule=text, verdict=LabVerdict.FAIL, remark=text))
     )
     assert counts(suite)[0] == 4
 
@@ -126,12 +128,12 @@ def test_summary_field_names_are_stable():
 
 def test_summary_reports_exceeded_limit_as_one_violation():
     slow = Rule("quick").judge(None, numbers={"p99_ms": 70}, holds=False)
-    [rule] = json.loads(encode_summary(judged(Verdict.FAIL, slow)))["findings"]["rules"]
+    [rule] = json.loads(encode_summary(judged(LabVerdict.FAIL, slow)))["findings"]["rules"]
     assert (rule["breached"], rule["breaches"]) == (1, [{"said": rule["said"]}])
 
 
 def test_rule_is_identified_by_its_id_and_described_by_its_statement() -> None:
-    judgement = judged(Verdict.PASS, Rule("stable", "read", statement="exact").judge(None, 1))
+    judgement = judged(LabVerdict.PASS, Rule("stable", "read", statement="exact").judge(None, 1))
     [rule] = json.loads(encode_summary(judgement))["findings"]["rules"]
     assert (rule["rule"], rule["statement"]) == ("stable", "exact")
     assert "exact" in suite_of(judgement).findtext("testcase[@name='stable']/system-out")
@@ -139,7 +141,7 @@ def test_rule_is_identified_by_its_id_and_described_by_its_statement() -> None:
 
 def test_rule_that_examined_nothing_is_exported_as_skipped() -> None:
     findings = Findings(skipped_rules=(Rule("fresh", "read").judge(None, 0),))
-    judgement = msgspec.structs.replace(judged(Verdict.PASS), findings=findings)
+    judgement = msgspec.structs.replace(judged(LabVerdict.PASS), findings=findings)
     [rule] = json.loads(encode_summary(judgement))["findings"]["skipped_rules"]
     assert (rule["rule"], rule["verdict"]) == ("fresh", "skipped")
     assert counts(suite_of(judgement)) == (2, 0, 0, 1)

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from chaos.checkers.findings import Anomalies, Findings, RunJudgement, make_observation
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.checkers.recordings.recording import Operation, Recording, Trial, TrialMetadata
 from chaos.errors import RecordingError
 from chaos.report.build import build_report
@@ -43,7 +43,7 @@ def page_alone(
         return render_page(recording, judgement, draw_gallery(recording, judgement, notes or {}))
 
 
-def nothing_found(recording: Recording, verdict: Verdict) -> RunJudgement:
+def nothing_found(recording: Recording, verdict: LabVerdict) -> RunJudgement:
     judgement = judgement_of(recording, verdict)
     return msgspec.structs.replace(
         judgement, findings=Findings(observations=(make_observation("The lab broke down."),))
@@ -110,7 +110,7 @@ def test_page_starts_with_conclusion_and_collapses_details(page: str) -> None:
 
 def test_simulated_report_labels_its_timeline():
     recording, _ = recording_of(rate=5)
-    judgement = msgspec.structs.replace(nothing_found(recording, Verdict.PASS), simulated=True)
+    judgement = msgspec.structs.replace(nothing_found(recording, LabVerdict.PASS), simulated=True)
     page = page_alone(recording, judgement)
     assert '<figure id="refuse-timeline">' in page
     assert page.count('<span class="simulated">') == page.count("<figure") == 1
@@ -152,7 +152,7 @@ def test_wide_content_scrolls_with_shadow(page: str) -> None:
 def test_verdict_has_colour_word_and_symbol(page: str) -> None:
     recording = without_pictures(recording_of(rate=5)[0])
     assert re.search(r'class="verdict pass"><strong>✔ PASS</strong>', page)
-    for verdict, sign in ((Verdict.FAIL, "✘"), (Verdict.INVALID, "⚠")):
+    for verdict, sign in ((LabVerdict.FAIL, "✘"), (LabVerdict.INVALID, "⚠")):
         other = page_alone(recording, nothing_found(recording, verdict))
         assert f'class="verdict {verdict}"><strong>{sign} {verdict.upper()}</strong>' in other
 
@@ -166,13 +166,13 @@ def test_charts_have_svg_text_and_tooltips(page: str) -> None:
 def test_failed_rules_come_first_and_are_merged_across_trials() -> None:
     recording = without_pictures(recording_of(("refuse", "drop"), rate=5)[0])
     outcomes = (
-        RuleOutcome(rule="calm", verdict=Verdict.PASS, remark="All 3 held.", trial="refuse"),
-        RuleOutcome(rule="kept", verdict=Verdict.PASS, remark="All 4 there.", trial="refuse"),
-        RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="#7 is gone.", trial="drop"),
+        RuleOutcome(rule="calm", verdict=LabVerdict.PASS, remark="All 3 held.", trial="refuse"),
+        RuleOutcome(rule="kept", verdict=LabVerdict.PASS, remark="All 4 there.", trial="refuse"),
+        RuleOutcome(rule="kept", verdict=LabVerdict.FAIL, remark="#7 is gone.", trial="drop"),
     )
     findings = Findings(observations=(make_observation("One is gone."),), rules=outcomes)
     judgement = msgspec.structs.replace(
-        judgement_of(recording, Verdict.FAIL), findings=findings, trials=("refuse", "drop")
+        judgement_of(recording, LabVerdict.FAIL), findings=findings, trials=("refuse", "drop")
     )
     page = page_alone(recording, judgement)
     assert page.index("<strong>kept</strong>") < page.index("<strong>calm</strong>")
@@ -218,7 +218,7 @@ def test_empty_run_renders_page(tmp_path: Path) -> None:
     empty = Trial(head=TrialMetadata(name="t", title="nothing", duration_s=0, nodes=(), modes=()))
     for trials in ((), (empty,)):
         left = msgspec.structs.replace(recording, trials=trials)
-        path = build_report(left, nothing_found(left, Verdict.INVALID), tmp_path)
+        path = build_report(left, nothing_found(left, LabVerdict.INVALID), tmp_path)
         page = path.read_text()
         assert "⚠ INVALID" in page
         assert "No invariants were checked." in page
@@ -231,7 +231,7 @@ def test_trial_without_operations_is_drawn_from_samples() -> None:
     [trial] = recording.trials
     quiet = msgspec.structs.replace(trial, operations=())
     recording = msgspec.structs.replace(recording, trials=(quiet,))
-    page = page_alone(recording, nothing_found(recording, Verdict.PASS))
+    page = page_alone(recording, nothing_found(recording, LabVerdict.PASS))
     assert 'id="refuse-timeline"' in page
     assert "Hints stored on running nodes" in page
     assert "Latency" not in page
@@ -241,12 +241,12 @@ def test_unwritable_directory_raises_recording_error(tmp_path: Path) -> None:
     recording = without_pictures(recording_of(rate=5)[0])
     (tmp_path / "file").write_text("")
     with pytest.raises(RecordingError, match="cannot write"):
-        build_report(recording, nothing_found(recording, Verdict.PASS), tmp_path / "file")
+        build_report(recording, nothing_found(recording, LabVerdict.PASS), tmp_path / "file")
 
 
 def test_chart_images_differ_by_verdict(tmp_path: Path) -> None:
     recording, _ = recording_of(rate=5)
-    for verdict in (Verdict.PASS, Verdict.INVALID):
+    for verdict in (LabVerdict.PASS, LabVerdict.INVALID):
         build_report(recording, nothing_found(recording, verdict), tmp_path / verdict)
     pictures = [path.read_bytes() for path in tmp_path.glob("*/charts/*.png")]
     assert len({*pictures}) == len(pictures) > 0

@@ -4,7 +4,7 @@ import json
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Findings, Measurement, Table
+from chaos.checkers.findings import Findings, Measurement, ReportTable
 from chaos.report.export import encode_summary
 from chaos.report.page import render_page
 from chaos.report.words import format_number, percent
@@ -20,7 +20,7 @@ def test_page_shows_counts_and_json_keeps_numbers():
     recording, _ = recording_of(rate=5)
     findings = Findings(
         measurements=(Measurement("stale_percent", percent(5, 8)),),
-        tables=(Table("Losses", "", [{"lost_percent": percent(1, 4)}]),),
+        tables=(ReportTable("Losses", "", [{"lost_percent": percent(1, 4)}]),),
     )
     judgement = replace(judgement_of(recording), findings=findings)
     page = render_page(recording, judgement, None)

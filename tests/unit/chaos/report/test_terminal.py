@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Recording
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 from tests.unit.chaos.report.terminal_output import printed
@@ -55,11 +55,11 @@ def test_sparkline_drops_when_requests_fail(recording: Recording) -> None:
 
 def test_failed_rules_come_first_and_markup_is_escaped(recording: Recording) -> None:
     outcomes = (
-        RuleOutcome(rule="calm", verdict=Verdict.PASS, remark="well"),
-        RuleOutcome(rule="[red]kept[/nonsense]", verdict=Verdict.FAIL, remark="gone\x1b[2J\x07"),
+        RuleOutcome(rule="calm", verdict=LabVerdict.PASS, remark="well"),
+        RuleOutcome(rule="[red]kept[/nonsense]", verdict=LabVerdict.FAIL, remark="gone\x1b[2J\x07"),
     )
     judgement = msgspec.structs.replace(
-        judgement_of(recording, Verdict.FAIL), findings=Findings(rules=outcomes)
+        judgement_of(recording, LabVerdict.FAIL), findings=Findings(rules=outcomes)
     )
     lines = printed(recording, judgement, details=True)
     assert lines[0].startswith("✘ FAIL")
@@ -92,7 +92,7 @@ def test_summary_counts_held_rules_and_lists_only_failures_and_headlines(
 def test_empty_run_prints_verdict(recording: Recording) -> None:
     empty = msgspec.structs.replace(recording, trials=())
     judgement = msgspec.structs.replace(
-        judgement_of(recording, Verdict.INVALID), findings=Findings()
+        judgement_of(recording, LabVerdict.INVALID), findings=Findings()
     )
     lines = printed(empty, judgement)
     assert lines[0].startswith("⚠ INVALID")

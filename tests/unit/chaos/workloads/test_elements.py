@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from chaos.checkers.recordings.recording import (
     Action,
     Operation,
-    Outcome,
     ReplicaState,
+    RequestOutcome,
     StoredSibling,
 )
 from chaos.checkers.recordings.values import TaggedValue
@@ -23,7 +23,7 @@ from chaos.workloads.elements import (
     values_on_primaries,
 )
 
-OK, FAIL, INFO = Outcome.OK, Outcome.FAIL, Outcome.INFO
+OK, FAIL, INFO = RequestOutcome.OK, RequestOutcome.FAIL, RequestOutcome.INFO
 
 
 class Story:
@@ -36,7 +36,7 @@ class Story:
     def read(self, *shown: str) -> int:
         return self._add(Action.GET, OK, shown=shown)
 
-    def write(self, items: str, based_on: int | None = None, outcome: Outcome = OK) -> str:
+    def write(self, items: str, based_on: int | None = None, outcome: RequestOutcome = OK) -> str:
         text = value(items, next(self._numbers))
         self._add(Action.PUT, outcome, written=text, based_on=based_on)
         return text
@@ -44,7 +44,7 @@ class Story:
     def _add(
         self,
         action: Action,
-        outcome: Outcome,
+        outcome: RequestOutcome,
         *,
         shown: tuple[str, ...] | None = None,
         written: str | None = None,

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Placement
+from chaos.checkers.recordings.recording import Action, KeyPlacement, Operation
 from chaos.errors import SettingError
-from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, TrialRequests
 from chaos.workloads.races import READS_AFTER, ReadWriteRaces
 from chaos.workloads.timed_reads import TimedReads, format_lag_note
 from chaos.workloads.traced import TracedRequests, parse_replica_times_s
@@ -21,12 +21,12 @@ NODES = ("n1", "n2", "n3", "n4")
 
 
 @pytest.fixture
-def history() -> RequestLog:
-    return RequestLog(itertools.count(0.0, 0.001).__next__)
+def history() -> TrialRequests:
+    return TrialRequests(itertools.count(0.0, 0.001).__next__)
 
 
 @pytest.fixture
-async def clients(history: RequestLog) -> AsyncIterator[dict[str, LabClient]]:
+async def clients(history: TrialRequests) -> AsyncIterator[dict[str, LabClient]]:
     async with little_store() as store:
         urls = dict.fromkeys(NODES, store.url)
         async with (
@@ -37,19 +37,21 @@ async def clients(history: RequestLog) -> AsyncIterator[dict[str, LabClient]]:
             yield {"w": writer, "r1": one, "r2": other}
 
 
-def placed(bucket: str, primaries: dict[str, tuple[str, ...]]) -> dict[tuple[str, str], Placement]:
+def placed(
+    bucket: str, primaries: dict[str, tuple[str, ...]]
+) -> dict[tuple[str, str], KeyPlacement]:
     return {
-        (bucket, key): Placement(bucket=bucket, key=key, primaries=nodes, stand_ins=())
+        (bucket, key): KeyPlacement(bucket=bucket, key=key, primaries=nodes, stand_ins=())
         for key, nodes in primaries.items()
     }
 
 
-def of(history: RequestLog, action: Action) -> list[Operation]:
+def of(history: TrialRequests, action: Action) -> list[Operation]:
     return [o for o in history.operations() if o.action is action and o.note != PRELOAD]
 
 
 async def test_race_workload_writes_once_and_reads_from_other_primaries(
-    clients: dict[str, LabClient], history: RequestLog
+    clients: dict[str, LabClient], history: TrialRequests
 ) -> None:
     races = ReadWriteRaces(MODE, readers=("r1", "r2"), written_at="n2", keys=2)
     await races.prepare(clients)
@@ -76,7 +78,7 @@ async def test_race_without_suitable_placement_is_rejected(clients: dict[str, La
 
 
 async def test_each_write_is_read_through_another_node_after_each_delay(
-    clients: dict[str, LabClient], history: RequestLog
+    clients: dict[str, LabClient], history: TrialRequests
 ) -> None:
     looks = TimedReads(MODE, readers={"r2": 0.01, "r1": 0.002}, keys=2)
     await looks.prepare(clients)
@@ -95,7 +97,7 @@ async def test_each_write_is_read_through_another_node_after_each_delay(
 
 
 async def test_traced_requests_write_to_primaries_and_read_each_key(
-    clients: dict[str, LabClient], history: RequestLog
+    clients: dict[str, LabClient], history: TrialRequests
 ) -> None:
     traced = TracedRequests(MODE, keys=2)
     await traced.prepare(clients)
@@ -120,7 +122,7 @@ def test_parse_replica_times(note: str, expected: dict[str, float]) -> None:
 
 
 async def test_add_note_annotates_completed_operation(
-    clients: dict[str, LabClient], history: RequestLog
+    clients: dict[str, LabClient], history: TrialRequests
 ) -> None:
     reply = await clients["w"].get(LabRequestTarget(MODE, "made up", "b", "k", "n1"))
     history.add_note(reply.index, "seen")

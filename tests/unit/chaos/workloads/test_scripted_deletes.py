@@ -11,7 +11,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.recordings.values import parse_value_name
 from chaos.errors import ClusterError
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from chaos.workloads.cold_data import ColdData
 from chaos.workloads.scripted_deletes import FINAL_READ, KeyGroup, ScriptedDeletes
 from tests.unit.chaos.little_store import LittleStore, little_store
@@ -26,12 +26,12 @@ async def store() -> AsyncIterator[LittleStore]:
 
 
 @pytest.fixture
-def history() -> RequestLog:
-    return RequestLog(itertools.count(0.0, 0.5).__next__)
+def history() -> TrialRequests:
+    return TrialRequests(itertools.count(0.0, 0.5).__next__)
 
 
 @pytest.fixture
-async def client(store: LittleStore, history: RequestLog) -> AsyncIterator[LabClient]:
+async def client(store: LittleStore, history: TrialRequests) -> AsyncIterator[LabClient]:
     urls = {"n1": store.url, "n2": store.url}
     async with LabClient("script", "A", urls, history, 5.0) as made:
         yield made
@@ -42,7 +42,7 @@ async def refused(_: web.Request) -> web.Response:
 
 
 async def test_key_groups_have_equal_size_and_rewrites_use_delete_context(
-    client: LabClient, history: RequestLog
+    client: LabClient, history: TrialRequests
 ) -> None:
     doomed, rng = ScriptedDeletes(MODE, each=2), Random(1)
     await doomed.prepare({"script": client})
@@ -59,7 +59,7 @@ async def test_key_groups_have_equal_size_and_rewrites_use_delete_context(
             assert put.based_on is not None
 
 
-async def test_missing_keys_are_not_deleted(client: LabClient, history: RequestLog) -> None:
+async def test_missing_keys_are_not_deleted(client: LabClient, history: TrialRequests) -> None:
     doomed = ScriptedDeletes(MODE, each=1)
     await doomed.delete(client, doomed.keys, Random(1))
     assert {operation.action for operation in history.operations()} == {Action.GET}
@@ -74,7 +74,7 @@ async def test_failed_scripted_write_raises(client: LabClient, store: LittleStor
 
 
 async def test_cold_data_workload_writes_fixed_size_values_and_can_replace_some(
-    client: LabClient, store: LittleStore, history: RequestLog
+    client: LabClient, store: LittleStore, history: TrialRequests
 ) -> None:
     archive = ColdData(MODE, keys=4, value_bytes=100)
     await archive.prepare({"script": client})

@@ -4,7 +4,7 @@ import itertools
 from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from chaos.workloads.elements import decode_elements, outcome_of_set
 from chaos.workloads.scripted_set_adds import ScriptedSetAdds
 from tests.unit.chaos.little_store import little_store
@@ -13,7 +13,10 @@ MODE = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
 async def test_round_ends_when_every_client_has_written_its_keys() -> None:
-    turns, history = ScriptedSetAdds(MODE, keys=3), RequestLog(itertools.count(0.0, 0.5).__next__)
+    turns, history = (
+        ScriptedSetAdds(MODE, keys=3),
+        TrialRequests(itertools.count(0.0, 0.5).__next__),
+    )
     async with (
         little_store() as store,
         LabClient("a1", "A", {"n1": store.url}, history, 5.0) as one,

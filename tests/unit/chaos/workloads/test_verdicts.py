@@ -9,9 +9,9 @@ from random import Random
 import pytest
 from aiohttp import web
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Outcome, Trial, TrialMetadata
+from chaos.checkers.recordings.recording import Action, RequestOutcome, Trial, TrialMetadata
 from chaos.checkers.rules import (
     definite_failures,
     integrity,
@@ -22,7 +22,7 @@ from chaos.checkers.rules import (
 from chaos.workloads.blind import BlindWrites
 from chaos.workloads.bulk import PreloadedSiblings
 from chaos.workloads.claims import NameClaims
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD, Workload
@@ -64,13 +64,13 @@ class Try:
             final=tuple(self.store.state(*place) for place in workload.object_keys()),
         )
         outcomes = [rule.check(trial) for rule in RULES]
-        assert Verdict.INVALID not in {outcome.verdict for outcome in outcomes}
-        return {outcome.rule for outcome in outcomes if outcome.verdict is Verdict.FAIL}
+        assert LabVerdict.INVALID not in {outcome.verdict for outcome in outcomes}
+        return {outcome.rule for outcome in outcomes if outcome.verdict is LabVerdict.FAIL}
 
 
 @pytest.fixture
 async def trial() -> AsyncIterator[Try]:
-    history = RequestLog(itertools.count(0.0, 0.5).__next__)
+    history = TrialRequests(itertools.count(0.0, 0.5).__next__)
     async with little_store() as store:
         urls = dict.fromkeys(("n1", "n2", "n3"), store.url)
         async with (
@@ -88,10 +88,10 @@ async def test_name_claims_pass_on_correct_store(trial: Try) -> None:
     await trial.run(claims, steps=100)
     operations = trial.history.operations()
     outcomes = Counter((op.action, op.outcome) for op in operations)
-    assert outcomes[Action.PUT, Outcome.OK] > 10
-    assert outcomes[Action.PUT, Outcome.FAIL] > 30
-    assert outcomes[Action.DELETE, Outcome.OK] > 10
-    assert {op.status for op in operations if op.outcome is Outcome.FAIL} == {412}
+    assert outcomes[Action.PUT, RequestOutcome.OK] > 10
+    assert outcomes[Action.PUT, RequestOutcome.FAIL] > 30
+    assert outcomes[Action.DELETE, RequestOutcome.OK] > 10
+    assert {op.status for op in operations if op.outcome is RequestOutcome.FAIL} == {412}
     assert trial.broken(claims) == set()
 
 
@@ -134,7 +134,7 @@ async def test_preload_is_balanced_across_nodes_and_recorded(trial: Try) -> None
     bulk = PreloadedSiblings(MODE, keys=30, each=4)
     await trial.run(bulk, steps=0)
     operations = trial.history.operations()
-    assert {(op.note, op.outcome) for op in operations} == {(PRELOAD, Outcome.OK)}
+    assert {(op.note, op.outcome) for op in operations} == {(PRELOAD, RequestOutcome.OK)}
     assert Counter(op.key for op in operations) == dict.fromkeys(bulk.keys, 4)
     assert Counter(op.node for op in operations) == {"n1": 40, "n2": 40, "n3": 40}
     assert len({(op.key, op.node) for op in operations}) == 90
@@ -194,4 +194,4 @@ async def test_batch_uses_bulk_requests_with_per_key_outcomes(trial):
     await trial.run(BulkReadsAndWrites(MODE, keys=9), steps=1)
     assert Counter(one.path[-3:] for one in trial.store.requests)["put"] == 2
     writes = Counter(op.outcome for op in trial.history.operations() if op.is_write)
-    assert writes == {Outcome.INFO: 2, Outcome.OK: 6}
+    assert writes == {RequestOutcome.INFO: 2, RequestOutcome.OK: 6}

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 from chaos.errors import ClusterError
 from chaos.experiments.catalogue import index
 from chaos.experiments.trial.plan import PARTITIONS
@@ -17,7 +17,7 @@ from chaos.workloads.blind import UNSETTLED_MAX, BlindWrites
 from chaos.workloads.bulk import PreloadedSiblings
 from chaos.workloads.cart import ITEMS_MAX, ShoppingCarts
 from chaos.workloads.claims import NameClaims
-from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from chaos.workloads.clients.lab_client import LabClient, TrialRequests
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.elements import cart_outcome, decode_elements, outcome_of_set
 from chaos.workloads.multi_key import LongKeyLists
@@ -53,12 +53,14 @@ async def store() -> AsyncIterator[LittleStore]:
 
 
 @pytest.fixture
-def history() -> RequestLog:
-    return RequestLog(itertools.count(0.0, 0.5).__next__)
+def history() -> TrialRequests:
+    return TrialRequests(itertools.count(0.0, 0.5).__next__)
 
 
 @pytest.fixture
-async def clients(store: LittleStore, history: RequestLog) -> AsyncIterator[dict[str, LabClient]]:
+async def clients(
+    store: LittleStore, history: TrialRequests
+) -> AsyncIterator[dict[str, LabClient]]:
     urls = {"n1": store.url, "n2": store.url}
     async with (
         LabClient("a1", "A", urls, history, 5.0) as one,
@@ -80,7 +82,7 @@ async def walk(
     await asyncio.gather(*map(one, clients))
 
 
-def of_key(history: RequestLog, key: str) -> list[Operation]:
+def of_key(history: TrialRequests, key: str) -> list[Operation]:
     return [operation for operation in history.operations() if operation.key == key]
 
 
@@ -90,13 +92,13 @@ def values(store: LittleStore, workload: Workload, key: str) -> list[str]:
 
 @pytest.mark.parametrize("name", ALL)
 async def test_workload_declares_all_keys_in_advance(
-    name: str, clients: dict[str, LabClient], history: RequestLog
+    name: str, clients: dict[str, LabClient], history: TrialRequests
 ) -> None:
     workload = ALL[name]()
     await workload.prepare(clients)
     await walk(workload, list(clients.values()), steps=20)
     operations = history.operations()
-    assert {op.outcome for op in operations if op.status != REFUSED} == {Outcome.OK}
+    assert {op.outcome for op in operations if op.status != REFUSED} == {RequestOutcome.OK}
     places = {("siblings", op.bucket, op.key) for op in operations}
     assert places <= set(workload.object_keys())
     assert {(op.workload, op.mode) for op in operations} == {(name, "strict 3/2/2")}
@@ -105,7 +107,7 @@ async def test_workload_declares_all_keys_in_advance(
 
 @pytest.mark.parametrize("name", ALL)
 async def test_step_completes_when_connections_abort(
-    name: str, clients: dict[str, LabClient], history: RequestLog, store: LittleStore
+    name: str, clients: dict[str, LabClient], history: TrialRequests, store: LittleStore
 ) -> None:
     async def hangs_up(request: web.Request) -> web.StreamResponse:
         assert request.transport is not None
@@ -117,8 +119,8 @@ async def test_step_completes_when_connections_abort(
     operations = history.operations()
     assert operations
     assert {(op.is_write, op.outcome) for op in operations} <= {
-        (False, Outcome.FAIL),
-        (True, Outcome.INFO),
+        (False, RequestOutcome.FAIL),
+        (True, RequestOutcome.INFO),
     }
 
 
@@ -143,7 +145,7 @@ async def test_failed_preload_raises(clients: dict[str, LabClient], store: Littl
 
 
 async def test_register_write_uses_latest_context_of_client(
-    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
+    clients: dict[str, LabClient], history: TrialRequests, store: LittleStore
 ) -> None:
     registers = Registers(MODE, keys=3, read_fraction=0.4)
     await registers.prepare(clients)
@@ -168,7 +170,7 @@ async def test_register_write_uses_latest_context_of_client(
 
 
 async def test_lanes_share_client_context(
-    clients: dict[str, LabClient], history: RequestLog
+    clients: dict[str, LabClient], history: TrialRequests
 ) -> None:
     registers = Registers(MODE, keys=1, read_fraction=0.0)
     await registers.prepare(clients)
@@ -178,7 +180,7 @@ async def test_lanes_share_client_context(
 
 
 async def test_indeterminate_writes_per_key_are_bounded(
-    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
+    clients: dict[str, LabClient], history: TrialRequests, store: LittleStore
 ) -> None:
     async def no_answer(request: web.Request) -> web.StreamResponse:
         return web.Response(status=503, text="no\n")
@@ -189,7 +191,7 @@ async def test_indeterminate_writes_per_key_are_bounded(
     await walk(workload, [clients["a1"]], steps=100)
     store.instead = None
     keys = len(workload.keys)
-    unknown = [op for op in history.operations() if op.outcome is Outcome.INFO]
+    unknown = [op for op in history.operations() if op.outcome is RequestOutcome.INFO]
     assert len(unknown) == keys * UNKNOWN_MAX
     await walk(workload, [clients["a1"]], steps=30)
     assert any(op.is_write for op in history.operations()[-10:]), "it looked, and goes on"
@@ -199,7 +201,7 @@ async def test_indeterminate_writes_per_key_are_bounded(
 
 
 async def test_concurrent_set_adds_survive_with_siblings(
-    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
+    clients: dict[str, LabClient], history: TrialRequests, store: LittleStore
 ) -> None:
     work = SetAdd(MODE)
     await walk(work, list(clients.values()), steps=50)
@@ -210,7 +212,7 @@ async def test_concurrent_set_adds_survive_with_siblings(
 
 
 async def test_concurrent_set_adds_are_lost_with_lww(
-    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
+    clients: dict[str, LabClient], history: TrialRequests, store: LittleStore
 ) -> None:
     work = SetAdd(LWW)
     await walk(work, list(clients.values()), steps=50)
@@ -221,7 +223,7 @@ async def test_concurrent_set_adds_are_lost_with_lww(
 
 
 async def test_locked_set_adds_survive_with_lww(
-    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
+    clients: dict[str, LabClient], history: TrialRequests, store: LittleStore
 ) -> None:
     work = SetAdd(LWW, lock=asyncio.Lock())
     await walk(work, list(clients.values()), steps=50)
@@ -232,7 +234,7 @@ async def test_locked_set_adds_survive_with_lww(
 
 
 async def test_cart_keeps_items_and_stays_bounded(
-    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
+    clients: dict[str, LabClient], history: TrialRequests, store: LittleStore
 ) -> None:
     work = ShoppingCarts(MODE, keys=1, remove_fraction=0.1)
     await walk(work, list(clients.values()), steps=60)
@@ -247,7 +249,7 @@ async def test_cart_keeps_items_and_stays_bounded(
 
 
 async def test_deletes_and_rewrites_use_read_context(
-    clients: dict[str, LabClient], history: RequestLog
+    clients: dict[str, LabClient], history: TrialRequests
 ) -> None:
     await walk(Deletes(MODE, keys=2), list(clients.values()), steps=60)
     operations = history.operations()
@@ -268,7 +270,7 @@ async def test_deletes_and_rewrites_use_read_context(
 
 
 async def test_blind_write_siblings_are_bounded(
-    clients: dict[str, LabClient], history: RequestLog, store: LittleStore
+    clients: dict[str, LabClient], history: TrialRequests, store: LittleStore
 ) -> None:
     await walk(BlindWrites(MODE, keys=1), list(clients.values()), steps=100)
     operations = history.operations()

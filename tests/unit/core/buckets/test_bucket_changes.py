@@ -17,7 +17,7 @@ from dynamo.core.buckets.bucket_changes import (
     merge_bucket_change_facts,
 )
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
-from dynamo.core.cluster.facts import FACT_BYTES_MAX, Fact, Revision, encode_fact
+from dynamo.core.cluster.facts import FACT_BYTES_MAX, Fact, RecordRevision, encode_fact
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import CodecError
 from tests.search import sized
@@ -36,7 +36,7 @@ def joined(*changes):
 
 def stored_before(properties, number, by=N1):
     """A fact in format 2."""
-    return Fact(NAME, Revision(number, by).encode(), properties)
+    return Fact(NAME, RecordRevision(number, by).encode(), properties)
 
 
 # -- the join ------------------------------------------------------------------------------------
@@ -72,7 +72,7 @@ def test_reused_revision_after_disk_loss_converges():
 _VALUES = st.dictionaries(
     st.sampled_from(["a", "b", "\ud800", '"']), st.sampled_from([0, 1, True, "x", [1.5]])
 )
-_REVISIONS = st.builds(Revision, number=st.integers(1, 4), by=st.sampled_from([N1, N2]))
+_REVISIONS = st.builds(RecordRevision, number=st.integers(1, 4), by=st.sampled_from([N1, N2]))
 
 
 @st.composite
@@ -112,7 +112,7 @@ def test_format_2_records_are_decoded():
     stored = stored_before(b'{"n_val":5,"foo":{"bar":[1]}}', 7)
     changes = decode_changes(stored)
     assert changes.properties() == {"n_val": 5, "foo": {"bar": [1]}}
-    assert changes.latest_revision == Revision(7, N1)
+    assert changes.latest_revision == RecordRevision(7, N1)
     assert changes.with_properties({"r": 1}, N2).properties() == {
         "n_val": 5,
         "foo": {"bar": [1]},
@@ -157,7 +157,7 @@ def test_change_size_is_independent_of_node_name_length():
 
 
 def _packed(*body):
-    return Fact(NAME, Revision(3, N1).encode(), msgpack.packb(body))
+    return Fact(NAME, RecordRevision(3, N1).encode(), msgpack.packb(body))
 
 
 def test_valid_change_record_is_decoded():
@@ -193,7 +193,7 @@ def test_invalid_change_record_is_rejected(fact):
 @given(st.binary(max_size=60))
 def test_arbitrary_bytes_raise_only_codec_error(body):
     try:
-        decode_changes(Fact(NAME, Revision(3, N1).encode(), body)).properties()
+        decode_changes(Fact(NAME, RecordRevision(3, N1).encode(), body)).properties()
     except CodecError:
         return
 

@@ -6,7 +6,7 @@ import msgpack
 import pytest
 
 from dynamo.core.buckets.bucket_changes import decode_changes
-from dynamo.core.cluster.facts import Fact, Revision, decode_fact
+from dynamo.core.cluster.facts import Fact, RecordRevision, decode_fact
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.rebalancing.move_progress import decode_progress
@@ -26,7 +26,10 @@ CASES = {
     "fact": lambda: (decode_fact, announced(MANY)),
     "large fact": lambda: (decode_fact, msgpack.packb([b"ring", [[]] * 2 * MANY, b""])),
     "member": lambda: (decode_member, Fact(b"mn1", b"", announced(MANY))),
-    "bucket": lambda: (decode_changes, Fact(b"pb", Revision(1, "n1").encode(), announced(100_000))),
+    "bucket": lambda: (
+        decode_changes,
+        Fact(b"pb", RecordRevision(1, "n1").encode(), announced(100_000)),
+    ),
     "placement": lambda: (
         decode_placement,
         PLACEMENT._replace(body=msgpack.packb([[], [[0]] * MANY, {}, [], [], [], 0])),

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, decode_fact_body, encode_fact_body
-from dynamo.core.cluster.facts import Revision, decode_revision
+from dynamo.core.cluster.facts import RecordRevision, decode_revision
 from dynamo.core.cluster.levels import decode_level, level_fact
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.cluster.routing_table import decode_routing_table
@@ -36,7 +36,7 @@ def test_record_body_must_be_a_strict_json_object(body):
         decode_fact_body(body)
 
 
-@pytest.mark.parametrize("revision", [Revision(1, ""), Revision(2**47 + 1, "n1")])
+@pytest.mark.parametrize("revision", [RecordRevision(1, ""), RecordRevision(2**47 + 1, "n1")])
 def test_revision_with_invalid_node_name_or_counter_is_rejected(revision):
     with pytest.raises(CodecError):
         decode_revision(revision.encode())

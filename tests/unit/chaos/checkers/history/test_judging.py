@@ -14,9 +14,9 @@ from chaos.checkers.history.judging import (
 )
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.linearizability import history_check
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 
-PASS, FAIL, OPEN = Verdict.PASS, Verdict.FAIL, Verdict.INVALID
+PASS, FAIL, OPEN = LabVerdict.PASS, LabVerdict.FAIL, LabVerdict.INVALID
 
 Line = dict[str, object]
 

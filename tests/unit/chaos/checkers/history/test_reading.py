@@ -7,7 +7,7 @@ import pytest
 
 from chaos.checkers.history import entries, reading
 from chaos.checkers.history.reading import read_history
-from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.checkers.recordings.recording import Operation, RequestOutcome
 from chaos.errors import RecordingError
 
 WRITE = {
@@ -79,7 +79,7 @@ def test_number_and_numeric_string_are_equal() -> None:
 
 def test_unknown_result_does_not_require_end_time() -> None:
     write = {name: value for name, value in WRITE.items() if name != "end"}
-    assert read(write | {"result": "unknown"})[0].outcome is Outcome.INFO
+    assert read(write | {"result": "unknown"})[0].outcome is RequestOutcome.INFO
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 from chaos.checkers.history.instants import parse_instant
 from chaos.checkers.history.judging import judge_history, verdict_for_level
 from chaos.checkers.history.reading import read_history
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.errors import RecordingError
 
 EQUAL = [
@@ -55,7 +55,10 @@ def verdict(*lines):
 @pytest.mark.parametrize("field", ["value", "key"])
 @pytest.mark.parametrize(
     ("spellings", "expected"),
-    [*((pair, Verdict.PASS) for pair in EQUAL), *((pair, Verdict.FAIL) for pair in DIFFERENT)],
+    [
+        *((pair, LabVerdict.PASS) for pair in EQUAL),
+        *((pair, LabVerdict.FAIL) for pair in DIFFERENT),
+    ],
     ids=lambda value: str(value)[:50],
 )
 def test_read_matches_write_only_for_equivalent_spellings(field, spellings, expected):
@@ -75,8 +78,8 @@ def test_equivalent_spellings_identify_same_client_and_id(one, other):
 @pytest.mark.parametrize(("one", "other"), EQUAL)
 def test_equivalent_spellings_identify_same_sibling(one, other):
     first, second = line("write", 1, value=one, saw="[]"), line("write", 3, saw=f"[{other}]")
-    assert verdict(first, line("read", 5, values=f"[{other}]")) is Verdict.PASS
-    assert verdict(first, second, line("read", 9, values='["x"]')) is Verdict.PASS
+    assert verdict(first, line("read", 5, values=f"[{other}]")) is LabVerdict.PASS
+    assert verdict(first, second, line("read", 9, values='["x"]')) is LabVerdict.PASS
 
 
 def test_numeric_value_does_not_merge_distinct_string_keys():

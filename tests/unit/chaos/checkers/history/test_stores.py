@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from chaos.checkers.history.judging import LEVELS, HistoryRule, judge_history
 from chaos.checkers.history.reading import read_history
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from tests.unit.chaos.checkers.history.stores import (
     Lagging,
     Line,
@@ -21,7 +21,7 @@ from tests.unit.chaos.checkers.history.stores import (
 
 def broken(lines: list[Line]) -> set[str]:
     judged = judge_history(read_history("\n".join(map(json.dumps, lines)).encode()))
-    return {outcome.rule for outcome in judged.rules if outcome.verdict is Verdict.FAIL}
+    return {outcome.rule for outcome in judged.rules if outcome.verdict is LabVerdict.FAIL}
 
 
 @given(steps(values=3), st.sampled_from([0, 1, 3, 15]))

@@ -7,7 +7,7 @@ from random import Random
 from chaos.checkers.linearizability.compare_and_set import (
     ANY_VALUE,
     MISSING,
-    KeyRequest,
+    ObservedRequest,
     Version,
     find_unexplained_response,
 )
@@ -51,7 +51,9 @@ def draw_history(rng):
         # A client can only name a version that an earlier response has shown.
         etags = [one.shown.etag for one in history if one.shown.etag and one.ended_s < began_s]
         expects = rng.choice([None, None, None, ANY_VALUE, *etags, *etags, *etags])
-        request = KeyRequest(verb, began_s, value=now if verb == "put" else None, expects=expects)
+        request = ObservedRequest(
+            verb, began_s, value=now if verb == "put" else None, expects=expects
+        )
         statuses, after = execute(request, rng.choice([values[-1], rng.choice(values), None]))
         status, is_answered = rng.choice(statuses), rng.random() < 0.8
         if is_answered:
@@ -76,11 +78,11 @@ def test_model_agrees_with_brute_force_search():
 
 
 def test_earliest_unexplained_response_is_reported_despite_many_concurrent_reads():
-    creations = [KeyRequest("put", 0, n, 204, value=n) for n in (3, 2, 1)]
-    reads = [KeyRequest("get", 0, 5, 404)] * 50
+    creations = [ObservedRequest("put", 0, n, 204, value=n) for n in (3, 2, 1)]
+    reads = [ObservedRequest("get", 0, 5, 404)] * 50
     assert find_unexplained_response(creations + reads, steps_max=500) == 1
 
 
 def test_abandoned_search_is_not_reported_as_linearizable():
-    reads = [KeyRequest("get", 0, 5, 404)] * 50
+    reads = [ObservedRequest("get", 0, 5, 404)] * 50
     assert find_unexplained_response(reads, steps_max=5) == SearchGivenUp(steps=5)

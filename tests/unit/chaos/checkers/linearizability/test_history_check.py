@@ -15,11 +15,11 @@ from chaos.checkers.linearizability.history_check import (
     check_each_key_linearizable,
     check_linearizable,
 )
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 from chaos.checkers.recordings.values import TaggedValue
 from tests.unit.chaos.checkers.by_hand import ByHand
 
-INFO, FAIL = Outcome.INFO, Outcome.FAIL
+INFO, FAIL = RequestOutcome.INFO, RequestOutcome.FAIL
 
 
 def _refuted(story: ByHand, initial: str | None = None) -> NotLinearizable:
@@ -233,7 +233,7 @@ def _honest(story: ByHand, count: int, rng: random.Random, clients: int = 8) -> 
         planned.append((effect_s, number, client, from_s, until_s, lost, rng.random() < 0.5))
     held: tuple[str, ...] = ()
     for _, number, client, from_s, until_s, lost, is_write in sorted(planned):
-        outcome = INFO if lost else Outcome.OK
+        outcome = INFO if lost else RequestOutcome.OK
         if is_write:
             held = (f"v{number}",)
             story.put(held[0], from_s, until_s, by=f"c{client}", outcome=outcome)
@@ -257,7 +257,9 @@ def _histories(draw: st.DrawFn) -> list[Operation]:
     for number in range(draw(st.integers(1, 6))):
         from_s = draw(st.integers(0, 8))
         until_s = from_s + draw(st.integers(0, 5))
-        outcome = draw(st.sampled_from((Outcome.OK, Outcome.OK, Outcome.OK, INFO, FAIL)))
+        outcome = draw(
+            st.sampled_from((RequestOutcome.OK, RequestOutcome.OK, RequestOutcome.OK, INFO, FAIL))
+        )
         match draw(st.sampled_from(("put", "put", "get", "get", "get", "delete"))):
             case "put":
                 story.put(f"v{number}", from_s, until_s, outcome=outcome)
@@ -272,7 +274,9 @@ def _histories(draw: st.DrawFn) -> list[Operation]:
 def _has_an_order(operations: Sequence[Operation]) -> bool:
     """By trying all; what may never be is the end of an order that is long enough without it."""
     counted = [
-        op for op in operations if op.outcome is Outcome.OK or (op.is_write and op.outcome is INFO)
+        op
+        for op in operations
+        if op.outcome is RequestOutcome.OK or (op.is_write and op.outcome is INFO)
     ]
     return any(_explains(order) for order in permutations(counted))
 
@@ -281,7 +285,7 @@ def _explains(order: Sequence[Operation]) -> bool:
     held: tuple[str, ...] = ()
     for place, operation in enumerate(order):
         rest = order[place + 1 :]
-        if any(o.outcome is Outcome.OK and o.returned_s < operation.invoked_s for o in rest):
+        if any(o.outcome is RequestOutcome.OK and o.returned_s < operation.invoked_s for o in rest):
             return False
         if operation.action is Action.PUT:
             held = (str(operation.written),)
@@ -297,7 +301,9 @@ def _explains(order: Sequence[Operation]) -> bool:
 @given(_histories())
 def test_search_matches_brute_force(operations: list[Operation]) -> None:
     result = check_linearizable(operations)
-    has_an_order = _has_an_order(operations) or all(o.outcome is not Outcome.OK for o in operations)
+    has_an_order = _has_an_order(operations) or all(
+        o.outcome is not RequestOutcome.OK for o in operations
+    )
     assert isinstance(result, Linearizable) == has_an_order
     if isinstance(result, Linearizable):
         assert _explains([operations[index] for index in result.order])

@@ -15,7 +15,7 @@ from chaos.checkers.predictions.availability import (
     reachability_without_nodes,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Placement
+from chaos.checkers.recordings.recording import KeyPlacement
 from chaos.faults.links import CutKind, Direction, one_way
 from tests.unit.chaos.checkers.by_hand import ByHand
 from tests.unit.chaos.checkers.histories import NODES, HistoryBuilder, fault
@@ -36,12 +36,12 @@ def evenly(places, nodes):
     }
 
 
-def _even_ring(nodes: int, n: int) -> list[Placement]:
+def _even_ring(nodes: int, n: int) -> list[KeyPlacement]:
     """An object in each of as many equal ranges as there are nodes."""
     names = [f"n{number}" for number in range(1, nodes + 1)]
     walks = [names[start:] + names[:start] for start in range(nodes)]
     return [
-        Placement(
+        KeyPlacement(
             bucket="b",
             key=f"k{number}",
             primaries=tuple(walk[:n]),
@@ -87,7 +87,7 @@ def test_predicted_availability_during_partition_of_balanced_ring(
     )
 
 
-PRIMARY = Placement(bucket="b", key="k", primaries=("n1", "n2", "n3"), stand_ins=("n4", "n5"))
+PRIMARY = KeyPlacement(bucket="b", key="k", primaries=("n1", "n2", "n3"), stand_ins=("n4", "n5"))
 STRICT, SLOPPY = ConsistencyMode(r=2, w=2, sloppy=False), ConsistencyMode(r=2, w=2, sloppy=True)
 
 
@@ -114,7 +114,7 @@ def test_stand_ins_satisfy_sloppy_quorum_but_not_strict() -> None:
 
 def test_quorum_larger_than_n_is_unavailable() -> None:
     mode = ConsistencyMode(r=3, w=3, sloppy=True, n=2)
-    primary = Placement(bucket="b", key="k", primaries=("n1", "n2"), stand_ins=("n3", "n4"))
+    primary = KeyPlacement(bucket="b", key="k", primaries=("n1", "n2"), stand_ins=("n3", "n4"))
     assert not can_be_answered(primary, mode, WRITE, "n1", reachability_without_nodes(()))
     assert not can_be_answered(primary, mode, READ, "n1", reachability_without_nodes(()))
 
@@ -141,7 +141,9 @@ def test_dead_nodes_cannot_coordinate_or_count_toward_quorum() -> None:
 
 
 def test_prediction_weights_keys_by_request_count() -> None:
-    away = Placement(bucket="b", key="away", primaries=("n3", "n4", "n5"), stand_ins=("n1", "n2"))
+    away = KeyPlacement(
+        bucket="b", key="away", primaries=("n3", "n4", "n5"), stand_ins=("n1", "n2")
+    )
     story = ByHand()
     for number in range(3):
         story.get(from_s=number, until_s=number, key="k")

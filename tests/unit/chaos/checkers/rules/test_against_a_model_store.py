@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome, Trial
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.checkers.rules import lost_writes, resurrection, sibling_sets
 from chaos.checkers.rules.standard import check_standard_rules
@@ -185,7 +185,7 @@ def test_correct_store_passes_all_rules(steps: list[Step]) -> None:
     trial = Store().run(steps)
     outcomes = check_standard_rules(trial) if trial.operations else ()
     assert [
-        outcome for outcome in outcomes if outcome.verdict in (Verdict.FAIL, Verdict.INVALID)
+        outcome for outcome in outcomes if outcome.verdict in (LabVerdict.FAIL, LabVerdict.INVALID)
     ] == []
 
 
@@ -200,12 +200,12 @@ def test_faulty_store_fails_exactly_the_violated_rules(steps: list[Step]) -> Non
     is_lost = bool(acked - store.live - _below(store, store.live))
     is_back = bool(store.live & (_below(store, acked) | store.gone))
     event(f"lost {is_lost}, back {is_back}, siblings {most == store.live}")
-    assert (lost_writes.check(trial).verdict is Verdict.FAIL) == is_lost
-    assert (sibling_sets.check(trial).verdict is Verdict.FAIL) == (most != store.live)
-    assert (resurrection.check(trial).verdict is Verdict.FAIL) == is_back
+    assert (lost_writes.check(trial).verdict is LabVerdict.FAIL) == is_lost
+    assert (sibling_sets.check(trial).verdict is LabVerdict.FAIL) == (most != store.live)
+    assert (resurrection.check(trial).verdict is LabVerdict.FAIL) == is_back
 
 
-def _written(trial: Trial, outcome: Outcome) -> Writes:
+def _written(trial: Trial, outcome: RequestOutcome) -> Writes:
     return frozenset(o.index for o in trial.operations if o.is_write and o.outcome is outcome)
 
 

@@ -6,9 +6,9 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.commands import INCREMENTS, STRIDE, RedisCommand
-from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.recordings.recording import Action, RequestOutcome
 from chaos.checkers.rules import commands
 from chaos.checkers.rules.standard import check_standard_rules
 from chaos.workloads.redis_clients import LINEARIZABLE
@@ -29,13 +29,13 @@ def applied(one, held):
 
 
 def has_order(left, held=0):
-    due_s = [one.returned_s for one in left if one.outcome is Outcome.OK]
+    due_s = [one.returned_s for one in left if one.outcome is RequestOutcome.OK]
     return not due_s or any(
         has_order([other for other in left if other is not one], after)
         for one in left
         if one.invoked_s <= min(due_s)
         for shown, after in [applied(one, held)]
-        if one.outcome is Outcome.INFO or shown == one.shown
+        if one.outcome is RequestOutcome.INFO or shown == one.shown
     )
 
 
@@ -51,7 +51,7 @@ def drawn(rng, length, *, forgets=0.0, verbs=tuple(RedisCommand), unknown=0.35, 
         is_unknown = rng.random() < unknown
         held = held if rng.random() < (0.3 if is_unknown else forgets) else after
         history.operations[-1] = replace(
-            one, **{"outcome": Outcome.INFO} if is_unknown else {"shown": shown}
+            one, **{"outcome": RequestOutcome.INFO} if is_unknown else {"shown": shown}
         )
     return history
 
@@ -83,6 +83,6 @@ def test_search_handles_many_concurrent_commands():
 def test_increment_missing_from_last_read_fails():
     trial = drawn(Random(1), 5, verbs=[RedisCommand.INCR], unknown=0).trial()
     read = replace(trial.operations[0], action=Action.GET, note="", invoked_s=9, returned_s=10)
-    for last, verdict in ("5", Verdict.PASS), ("4", Verdict.FAIL), ("x", Verdict.FAIL):
+    for last, verdict in ("5", LabVerdict.PASS), ("4", LabVerdict.FAIL), ("x", LabVerdict.FAIL):
         rules = check_standard_rules(replace(trial, last_reads=(replace(read, shown=(last,)),)))
         assert {one.rule: one.verdict for one in rules}[commands.RULE.name] is verdict

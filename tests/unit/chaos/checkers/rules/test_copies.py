@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import KeyHolders
 from chaos.checkers.rules.copies import REBALANCING_KEEPS_REPLICAS, WRITES_ARE_ON_W_NODES
 from chaos.checkers.rules.standard import check_standard_rules
@@ -29,17 +29,17 @@ def judged(rule, *counts, faults=()):
     "enough", [count(2, "n1", "n2"), count(2, "n1", hinted=("n4",)), count(2, "n1", silent=("n2",))]
 )
 def test_hints_and_unresponsive_nodes_count_toward_required_copies(enough):
-    assert judged(WRITES_ARE_ON_W_NODES, enough).verdict is Verdict.PASS
+    assert judged(WRITES_ARE_ON_W_NODES, enough).verdict is LabVerdict.PASS
 
 
 @pytest.mark.parametrize("few", [count(2), count(2, "n1"), count(2, "n1", hinted=("n1",))])
 @pytest.mark.violates("copies.WRITES_ARE_ON_W_NODES")
 def test_under_replicated_write_fails_despite_later_repair(few):
     outcome = judged(WRITES_ARE_ON_W_NODES, few, count(3, "n1", "n2", "n3"))
-    assert (outcome.verdict, outcome.is_safety, outcome.evidence) == (Verdict.FAIL, True, (0,))
+    assert (outcome.verdict, outcome.is_safety, outcome.evidence) == (LabVerdict.FAIL, True, (0,))
 
 
-@pytest.mark.parametrize(("wiped_s", "verdict"), [(1.5, Verdict.PASS), (2.5, Verdict.FAIL)])
+@pytest.mark.parametrize(("wiped_s", "verdict"), [(1.5, LabVerdict.PASS), (2.5, LabVerdict.FAIL)])
 def test_missing_copy_is_allowed_only_after_earlier_wipe(wiped_s, verdict):
     wipe = fault("wipe", wiped_s, wiped_s, "n2")
     assert judged(WRITES_ARE_ON_W_NODES, count(2, "n1"), faults=(wipe,)).verdict is verdict
@@ -47,7 +47,7 @@ def test_missing_copy_is_allowed_only_after_earlier_wipe(wiped_s, verdict):
 
 def test_key_may_change_nodes_during_rebalance():
     counts = count(4, "n1", "n2"), count(6, "n1", "n2", "n4"), count(7, "n2", "n4")
-    assert judged(REBALANCING_KEEPS_REPLICAS, *counts).verdict is Verdict.PASS
+    assert judged(REBALANCING_KEEPS_REPLICAS, *counts).verdict is LabVerdict.PASS
 
 
 @pytest.mark.violates("copies.REBALANCING_KEEPS_REPLICAS")
@@ -56,5 +56,5 @@ def test_temporary_copy_loss_is_reported_once():
     outcome = judged(
         REBALANCING_KEEPS_REPLICAS, *before, count(6, "n1", "n2"), count(7, "n1"), count(8, *"abc")
     )
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert [breach.place for breach in outcome.breaches] == [("b", "k")]

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET, check
 from tests.unit.chaos.checkers.histories import INFO, HistoryBuilder
 from tests.unit.chaos.experiments.findings import looked
@@ -46,7 +46,7 @@ def with_unmet_quorum():
 )
 @pytest.mark.violates("coverage.RULE")
 def test_one_trial_is_enough_to_cover_a_scenario(what, trial):
-    assert check([quiet().trial(), trial], [what]).verdict is Verdict.PASS
+    assert check([quiet().trial(), trial], [what]).verdict is LabVerdict.PASS
     missed = check([quiet().trial()], [what])
-    assert missed.verdict is Verdict.INVALID
+    assert missed.verdict is LabVerdict.INVALID
     assert missed.numbers == {what: 0}

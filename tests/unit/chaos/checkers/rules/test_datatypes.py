@@ -3,30 +3,34 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.recordings.recording import Action, RequestOutcome
 from chaos.checkers.rules import datatypes
 from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.experiments.recordings import Cut
 
-OUTCOMES = {"acknowledged": Outcome.OK, "unknown": Outcome.INFO, "failed": Outcome.FAIL}
+OUTCOMES = {
+    "acknowledged": RequestOutcome.OK,
+    "unknown": RequestOutcome.INFO,
+    "failed": RequestOutcome.FAIL,
+}
 
 
 @pytest.mark.parametrize(
     ("datatype", "shown", "verdict"),
     [
         pytest.param(
-            Conflicts.COUNTER, (), Verdict.FAIL, marks=pytest.mark.violates("datatypes.RULE")
+            Conflicts.COUNTER, (), LabVerdict.FAIL, marks=pytest.mark.violates("datatypes.RULE")
         ),
-        (Conflicts.COUNTER, ("1",), Verdict.PASS),
-        (Conflicts.COUNTER, ("2",), Verdict.PASS),
-        (Conflicts.COUNTER, ("3",), Verdict.FAIL),
-        (Conflicts.SET, ("acknowledged",), Verdict.PASS),
-        (Conflicts.SET, ("acknowledged", "unknown"), Verdict.PASS),
-        (Conflicts.SET, ("unknown",), Verdict.FAIL),
-        (Conflicts.SET, ("acknowledged", "failed"), Verdict.FAIL),
-        (Conflicts.SET, None, Verdict.INVALID),
+        (Conflicts.COUNTER, ("1",), LabVerdict.PASS),
+        (Conflicts.COUNTER, ("2",), LabVerdict.PASS),
+        (Conflicts.COUNTER, ("3",), LabVerdict.FAIL),
+        (Conflicts.SET, ("acknowledged",), LabVerdict.PASS),
+        (Conflicts.SET, ("acknowledged", "unknown"), LabVerdict.PASS),
+        (Conflicts.SET, ("unknown",), LabVerdict.FAIL),
+        (Conflicts.SET, ("acknowledged", "failed"), LabVerdict.FAIL),
+        (Conflicts.SET, None, LabVerdict.INVALID),
     ],
 )
 def test_final_value_includes_acked_and_excludes_failed_updates(datatype, shown, verdict):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.checkers.rules import definite_failures
 from tests.unit.chaos.checkers.histories import FAIL, INFO, HistoryBuilder
 
@@ -19,7 +19,7 @@ def test_indeterminate_write_may_or_may_not_become_visible() -> None:
     history.read(late)
     history.ends(late)
     outcome = _check(history)
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is LabVerdict.PASS
     assert outcome.checked == 1
 
 
@@ -29,7 +29,7 @@ def test_failed_write_returned_by_read_is_detected() -> None:
     write = history.write("x", outcome=FAIL)
     read = history.read(write)
     outcome = _check(history)
-    assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (write.index, read.index))
+    assert (outcome.verdict, outcome.evidence) == (LabVerdict.FAIL, (write.index, read.index))
 
 
 def test_failed_write_on_any_replica_is_detected() -> None:
@@ -51,7 +51,7 @@ def test_value_stored_by_retry_passes() -> None:
     history = HistoryBuilder()
     history.write("x", outcome=FAIL)
     history.ends(history.write("x", node="n2"))
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
 
 
 def test_applied_failed_delete_is_detected_unless_another_delete_explains_it() -> None:
@@ -62,4 +62,4 @@ def test_applied_failed_delete_is_detected_unless_another_delete_explains_it() -
     history.ends(tombstones=1)
     assert _check(history).evidence == (delete.index, read.index)
     history.delete("d2", after=read, outcome=INFO, at=(1.0, 1.1))
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.expiry import EARLY, LATE, LEASE_S, LONG, SHORT, TOUCH, WRITTEN
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules.expiry import (
@@ -18,8 +18,8 @@ from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, HistoryBuilder, 
 
 def holds(history, rule):
     return {one.rule: one.verdict for one in check_standard_rules(history.trial())}[rule.name] in (
-        Verdict.PASS,
-        Verdict.SKIPPED,
+        LabVerdict.PASS,
+        LabVerdict.SKIPPED,
     )
 
 
@@ -109,4 +109,4 @@ def test_short_ttl_wins_only_if_its_writer_saw_the_long_ttl(short, last, is_righ
         history.operations[-1] = replace(history.add(Action.PUT), note=note, shown=(shown,))
     read = replace(history.operations[0], action=Action.GET, note="", shown=(last,))
     verdict = check_longest_ttl_wins(replace(history.trial(), last_reads=(read,))).verdict
-    assert (verdict in (Verdict.PASS, Verdict.SKIPPED)) is is_right
+    assert (verdict in (LabVerdict.PASS, LabVerdict.SKIPPED)) is is_right

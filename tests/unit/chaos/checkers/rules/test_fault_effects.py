@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.checkers.recordings.recording import LATE, ClusterSample
 from chaos.checkers.rules import fault_effects
 from chaos.faults.links import Direction, Link, TrafficKind
@@ -61,12 +61,16 @@ def test_fault_hidden_from_clients_is_confirmed_by_hedging_metrics(kind: str, ta
         sample(at_s, coordinators_bypassed_total=5 if at_s > 11 else 0) for at_s in range(60)
     ]
     outcome = _check(history)
-    assert (outcome.verdict, [*outcome.numbers]) == (Verdict.PASS, ["hedged_requests"])
+    assert (outcome.verdict, [*outcome.numbers]) == (LabVerdict.PASS, ["hedged_requests"])
 
 
 @pytest.mark.parametrize(
     ("kind", "stalls", "verdict"),
-    [("loss", 9, Verdict.PASS), ("loss", 0, Verdict.INVALID), ("latency", 9, Verdict.INVALID)],
+    [
+        ("loss", 9, LabVerdict.PASS),
+        ("loss", 0, LabVerdict.INVALID),
+        ("latency", 9, LabVerdict.INVALID),
+    ],
 )
 def test_only_packet_loss_is_confirmed_by_its_self_test(kind, stalls, verdict) -> None:
     history = _hit(kind, "n1>n2")
@@ -76,7 +80,7 @@ def test_only_packet_loss_is_confirmed_by_its_self_test(kind, stalls, verdict) -
 
 def test_trial_without_faults_is_skipped() -> None:
     assert (_check(HistoryBuilder()).verdict, _check(HistoryBuilder()).checked) == (
-        Verdict.SKIPPED,
+        LabVerdict.SKIPPED,
         0,
     )
 
@@ -94,7 +98,7 @@ def test_fault_without_observed_effect_is_invalid(kind: str, target: str) -> Non
     for span in ((1.0, 9.0), (10.0, 19.0), (22.0, 30.0)):
         _asked(history, 0.01, *span)
     outcome = _check(history)
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert is_unknown_for(outcome, kind, target)
 
 
@@ -109,7 +113,7 @@ def test_link_fault_is_confirmed_by_peer_status(figures: dict[str, float], sign)
     history = _hit("cut", *CUT)
     _during(history, **figures)
     outcome = _check(history)
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is LabVerdict.PASS
     assert outcome.numbers == sign
 
 
@@ -119,7 +123,7 @@ def test_link_fault_is_not_confirmed_by_unaffected_nodes() -> None:
         ClusterSample(at_s=s.at_s, nodes={**s.nodes, "n1": {**s.nodes["n1"], "up": 3.0}})
         for s in history.samples
     ]
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
 
 
 def test_link_fault_is_confirmed_by_higher_failure_rate() -> None:
@@ -128,7 +132,7 @@ def test_link_fault_is_confirmed_by_higher_failure_rate() -> None:
     history.read(at=(3.0, 3.1), outcome=INFO)
     _asked(history, 0.01, 10.0, 19.0)
     history.read(at=(13.0, 13.1), outcome=INFO)
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
     history.read(at=(14.0, 14.1), outcome=INFO)
     history.read(at=(15.0, 15.1), outcome=INFO)
     assert _check(history).numbers == {"failed_requests": 3}
@@ -137,7 +141,7 @@ def test_link_fault_is_confirmed_by_higher_failure_rate() -> None:
 def test_link_fault_is_confirmed_by_counters_above_baseline_rate() -> None:
     history = _hit("cut", *CUT)
     history.samples = [sample(s.at_s, stand_ins_asked_total=s.at_s) for s in history.samples]
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
     history.samples = [
         sample(s.at_s, stand_ins_asked_total=max(0.0, min(s.at_s - 10, 10)))
         for s in history.samples
@@ -151,7 +155,7 @@ def test_counter_reset_does_not_confirm_link_fault() -> None:
         sample(s.at_s, os_pid=1.0 + (s.at_s > 15), stand_ins_asked_total=9.0 * (s.at_s <= 15))
         for s in history.samples
     ]
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
 
 
 @pytest.mark.parametrize("kind", ["latency", "bandwidth", "torn"])
@@ -171,7 +175,7 @@ def test_latency_increase_does_not_confirm_fault_that_blocks_traffic(
     history = _hit(kind, target)
     _asked(history, 0.01, 1.0, 9.0)
     _asked(history, 0.05, 10.0, 19.0)
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
 
 
 def test_stalled_request_confirms_delay_unless_requests_also_stall_without_it() -> None:
@@ -181,7 +185,7 @@ def test_stalled_request_confirms_delay_unless_requests_also_stall_without_it() 
     history.read(at=(11.0, 12.6))
     assert _check(history).numbers == {"stalled_requests": 1}
     history.read(at=(2.0, 3.6))
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
 
 
 def test_stall_of_the_whole_machine_does_not_confirm_delay() -> None:
@@ -190,7 +194,7 @@ def test_stall_of_the_whole_machine_does_not_confirm_delay() -> None:
         _asked(history, 0.01, *span)
     history.read(at=(11.0, 12.6))
     history.head = {**history.head, "figures": {LATE: 1.5}}
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
 
 
 def test_slow_node_is_confirmed_by_per_node_latency() -> None:
@@ -204,7 +208,7 @@ def test_slow_node_is_confirmed_by_per_node_latency() -> None:
 def test_permanent_delay_is_confirmed_by_probe() -> None:
     history = HistoryBuilder(head={"faults": (fault("latency", 0.0, None, "n1>n2"),)})
     _asked(history, 0.01, 1.0, 50.0)
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
     history.head["probes"] = (probe("latency"), probe("refuse"))
     assert _check(history).numbers == {"probes_of_latency": 1}
 
@@ -214,7 +218,7 @@ def test_probe_alone_does_not_confirm_delay_if_baseline_latency_is_known() -> No
     history.head["probes"] = (probe("latency"),)
     for span in ((1.0, 9.0), (10.0, 19.0)):
         _asked(history, 0.01, *span)
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
 
 
 def test_link_fault_during_permanent_delay_is_compared_with_delayed_baseline() -> None:
@@ -226,7 +230,7 @@ def test_link_fault_during_permanent_delay_is_compared_with_delayed_baseline() -
         history.read(at=(span[0], span[0] + 0.1), outcome=INFO)
     assert is_unknown_for(_check(history), "n1>n2 n2>n1")
     history.read(at=(14.0, 14.1), outcome=INFO)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
 
 
 def test_outcome_names_only_the_unconfirmed_fault() -> None:
@@ -234,7 +238,7 @@ def test_outcome_names_only_the_unconfirmed_fault() -> None:
     _during(history, up=3.0)
     history.head["faults"] = (fault("cut", 10.0, 20.0, *CUT), fault("cut", 40.0, 45.0, "n3>n4"))
     outcome = _check(history)
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert is_unknown_for(outcome, "n3>n4")
     assert not is_unknown_for(outcome, "n1>n2")
 
@@ -253,7 +257,7 @@ def test_targets_are_parsed_in_link_and_direction_notation(target: str) -> None:
         ClusterSample(at_s=s.at_s, nodes={**s.nodes, "n1": {**s.nodes["n1"], "up": 4.0}})
         for s in history.samples
     ]
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
     history.samples.append(ClusterSample(at_s=59.5, nodes={}, link_bytes={"n2>n1": 5}))
     assert is_unknown_for(_check(history), "n1>n2")
 
@@ -263,18 +267,18 @@ def test_fault_on_idle_link_makes_trial_invalid() -> None:
     _during(history, up=3.0)
     flowing = {"n1>n2": 900, "n2>n1": 800, "c1>n1": 70}
     history.samples.append(ClusterSample(at_s=59.0, nodes={}, link_bytes=flowing))
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
     history.samples.append(ClusterSample(at_s=59.5, nodes={}, link_bytes={**flowing, "n2>n1": 0}))
     outcome = _check(history)
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert is_unknown_for(outcome, "n2>n1")
 
 
 @pytest.mark.parametrize(
     ("kind", "state", "verdict"),
-    [("kill", "stopped", Verdict.PASS), ("pause", "paused", Verdict.INVALID)],
+    [("kill", "stopped", LabVerdict.PASS), ("pause", "paused", LabVerdict.INVALID)],
 )
-def test_node_state_confirms_stop_but_not_pause(kind: str, state: str, verdict: Verdict) -> None:
+def test_node_state_confirms_stop_but_not_pause(kind: str, state: str, verdict: LabVerdict) -> None:
     history = _hit(kind, "n2")
     history.samples = [
         ClusterSample(at_s=s.at_s, nodes=s.nodes, states={**s.states, "n2": state})
@@ -294,7 +298,9 @@ def test_pause_is_confirmed_by_peers_or_failed_requests() -> None:
     assert _check(history).numbers == {"failed_requests": 1}
 
 
-@pytest.mark.parametrize(("until_s", "verdict"), [(20.1, Verdict.PASS), (19.0, Verdict.INVALID)])
+@pytest.mark.parametrize(
+    ("until_s", "verdict"), [(20.1, LabVerdict.PASS), (19.0, LabVerdict.INVALID)]
+)
 def test_pause_is_confirmed_by_request_blocked_until_resume(until_s, verdict):
     history = _hit("pause", "n2")
     history.read(node="n2", at=(12.0, until_s))
@@ -306,7 +312,7 @@ def test_pause_is_not_confirmed_by_paused_node_metrics() -> None:
     look = history.samples[30]
     nodes = {**look.nodes, "n2": {**look.nodes["n2"], "up": 1.0}}
     history.samples[30] = ClusterSample(at_s=look.at_s, nodes=nodes)
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
 
 
 def test_restart_between_samples_is_detected_by_pid() -> None:
@@ -334,7 +340,7 @@ def test_clock_skew_is_confirmed_by_value_timestamps(mode: object, off_ms: int) 
     right = history.write("x", node="n1", at=(12.0, 12.02))
     wrong = history.write("y", node="n2", at=(13.0, 13.02))
     history.ends(stamped(right, 1_000_012_010), stamped(wrong, 1_000_013_010))
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
     history.ends(stamped(right, 1_000_012_010), stamped(wrong, 1_000_013_010 + off_ms))
     assert [*_check(history).numbers] == ["clock_offset_of_n2_s"]
 
@@ -344,7 +350,7 @@ def test_timestamp_within_long_request_does_not_confirm_skew() -> None:
     right = history.write("x", node="n1", at=(12.0, 12.02))
     slow = history.write("y", node="n2", at=(13.0, 15.0))
     history.ends(stamped(right, 1_000_012_010), stamped(slow, 1_000_013_100))
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
 
 
 def test_adjusted_lww_timestamp_does_not_confirm_clock_skew() -> None:
@@ -356,20 +362,20 @@ def test_adjusted_lww_timestamp_does_not_confirm_clock_skew() -> None:
     history.mode = LWW
     raised = history.write("y", key="l", node="n2", at=(13.0, 13.02))
     history.ends(stamped(raised, 90_000), key="l")
-    assert _check(history).verdict is Verdict.INVALID
+    assert _check(history).verdict is LabVerdict.INVALID
 
 
 @pytest.mark.violates("fault_effects.SELF_TEST_PASSED")
 def test_a_failed_probe_makes_a_trial_invalid() -> None:
     history = HistoryBuilder(head={"probes": (probe("stall"), probe("leak test", passed=False))})
     outcome = fault_effects.check_probes(history.trial())
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert is_unknown_for(outcome, "leak test")
 
 
 def test_network_fault_without_probe_is_invalid() -> None:
-    assert fault_effects.check_probes(_hit("cut", *CUT).trial()).verdict is Verdict.INVALID
-    assert fault_effects.check_probes(_hit("kill", "n1").trial()).verdict is Verdict.SKIPPED
+    assert fault_effects.check_probes(_hit("cut", *CUT).trial()).verdict is LabVerdict.INVALID
+    assert fault_effects.check_probes(_hit("kill", "n1").trial()).verdict is LabVerdict.SKIPPED
     history = HistoryBuilder(head={"probes": (probe("stall"),)})
     outcome = fault_effects.check_probes(history.trial())
-    assert (outcome.verdict, outcome.checked) == (Verdict.PASS, 1)
+    assert (outcome.verdict, outcome.checked) == (LabVerdict.PASS, 1)

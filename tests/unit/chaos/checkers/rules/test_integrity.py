@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.checkers.rules import integrity
 from tests.unit.chaos.checkers.histories import FAIL, INFO, HistoryBuilder, kinds
 
@@ -18,7 +18,7 @@ def test_values_of_acked_and_in_flight_writes_pass() -> None:
     history.read(x, late, at=(1.9, 2.1))
     history.ends(x, late)
     outcome = _check(history)
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is LabVerdict.PASS
     assert outcome.numbers == {"in_answers": 2, "held_in_the_end": 6}
 
 
@@ -28,7 +28,7 @@ def test_truncated_value_is_detected() -> None:
     x = history.write("x")
     read = history.read((x.written or "")[:-1])
     outcome = _check(history)
-    assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (read.index,))
+    assert (outcome.verdict, outcome.evidence) == (LabVerdict.FAIL, (read.index,))
     assert kinds(outcome) == ["damaged"]
 
 
@@ -77,7 +77,7 @@ def test_tombstone_read_before_delete_is_detected() -> None:
     x = history.write("x")
     history.delete(after=history.read(x), outcome=INFO, at=(3.0, 9.0))
     history.read(deleted=True, at=(3.5, 3.6))
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
     early = history.read(deleted=True, at=(2.0, 2.1))
     assert _check(history).evidence == (early.index,)
 
@@ -97,4 +97,4 @@ def test_corrupt_value_on_any_node_is_detected() -> None:
 
 
 def test_trial_without_operations_is_invalid() -> None:
-    assert _check(HistoryBuilder()).verdict is Verdict.INVALID
+    assert _check(HistoryBuilder()).verdict is LabVerdict.INVALID

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import jobs
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, HistoryBuilder
@@ -12,15 +12,15 @@ from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, HistoryBuilder
 @pytest.mark.parametrize(
     ("pops", "lost", "run_twice", "verdict"),
     [
-        (["a", "b", ""], 0, 0, Verdict.PASS),
-        (["a", "b", "c", ""], 0, 0, Verdict.PASS),
+        (["a", "b", ""], 0, 0, LabVerdict.PASS),
+        (["a", "b", "c", ""], 0, 0, LabVerdict.PASS),
         pytest.param(
-            ["a", "b", "a", ""], 0, 1, Verdict.FAIL, marks=pytest.mark.violates("jobs.RULE")
+            ["a", "b", "a", ""], 0, 1, LabVerdict.FAIL, marks=pytest.mark.violates("jobs.RULE")
         ),
-        (["a", INFO, ""], 1, 0, Verdict.PASS),
-        (["a", FAIL, ""], 1, 0, Verdict.FAIL),
-        ([INFO, ""], 2, 0, Verdict.FAIL),
-        (["a"], 1, 0, Verdict.INVALID),
+        (["a", INFO, ""], 1, 0, LabVerdict.PASS),
+        (["a", FAIL, ""], 1, 0, LabVerdict.FAIL),
+        ([INFO, ""], 2, 0, LabVerdict.FAIL),
+        (["a"], 1, 0, LabVerdict.INVALID),
     ],
 )
 def test_each_indeterminate_pop_allows_one_lost_job(pops, lost, run_twice, verdict):

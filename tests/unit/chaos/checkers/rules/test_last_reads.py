@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import RequestOutcome
 from chaos.checkers.rules import last_reads
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, HistoryBuilder, stamped
 
@@ -21,9 +21,9 @@ def test_every_node_must_return_all_siblings():
     one, other = history.write("one"), history.write("other", by="c2")
     history.ends(one, other)
     whole = history.read(one, other, node="n4")
-    assert judged(history, whole).verdict is Verdict.PASS
+    assert judged(history, whole).verdict is LabVerdict.PASS
     outcome = judged(history, whole, history.read(one, node="n5"))
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.is_safety
     assert [one.read.node for one in outcome.breaches] == ["n5"]
 
@@ -32,26 +32,26 @@ def test_every_node_must_return_all_siblings():
 def test_empty_read_of_stored_value_fails():
     history = HistoryBuilder()
     history.ends(history.write("x"))
-    assert judged(history, history.read(node="n2")).verdict is Verdict.FAIL
+    assert judged(history, history.read(node="n2")).verdict is LabVerdict.FAIL
 
 
 def test_failed_read_is_invalid_unless_retried():
     history = HistoryBuilder()
     x = history.write("x")
     history.ends(x)
-    failed = history.read(node="n2", outcome=Outcome.INFO)
-    assert judged(history, failed).verdict is Verdict.INVALID
-    assert judged(history, failed, history.read(x, node="n2")).verdict is Verdict.PASS
+    failed = history.read(node="n2", outcome=RequestOutcome.INFO)
+    assert judged(history, failed).verdict is LabVerdict.INVALID
+    assert judged(history, failed, history.read(x, node="n2")).verdict is LabVerdict.PASS
 
 
 def test_divergent_replicas_are_skipped():
     history = HistoryBuilder()
     x = history.write("x")
     history.ends(x, on=["n1", "n2"])
-    assert judged(history, history.read(node="n2")).verdict is Verdict.SKIPPED
+    assert judged(history, history.read(node="n2")).verdict is LabVerdict.SKIPPED
 
 
-@pytest.mark.parametrize(("mode", "verdict"), [(LWW, Verdict.PASS), (SIBLINGS, Verdict.FAIL)])
+@pytest.mark.parametrize(("mode", "verdict"), [(LWW, LabVerdict.PASS), (SIBLINGS, LabVerdict.FAIL)])
 def test_only_lww_bucket_may_return_just_the_latest_value(mode, verdict):
     history = HistoryBuilder(mode=mode)
     first, last = history.write("x"), history.write("y", by="c2")
@@ -63,5 +63,5 @@ def test_value_or_tombstone_may_win_timestamp_tie():
     history = HistoryBuilder(mode=LWW)
     x = history.write("x")
     history.ends(stamped(x, 0), tombstones=1)
-    assert judged(history, history.read(x)).verdict is Verdict.PASS
-    assert judged(history, history.read()).verdict is Verdict.PASS
+    assert judged(history, history.read(x)).verdict is LabVerdict.PASS
+    assert judged(history, history.read()).verdict is LabVerdict.PASS

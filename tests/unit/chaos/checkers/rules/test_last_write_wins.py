@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.checkers.rules import last_write_wins
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from tests.unit.chaos.checkers.histories import (
@@ -25,7 +25,7 @@ def test_concurrent_overwrites_are_counted_but_pass() -> None:
     x, y = history.write("x"), history.write("y", by="c2")
     history.ends(stamped(y, 20))
     outcome, updates = _check(history), find_lost_updates(history.trial())
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is LabVerdict.PASS
     assert outcome.numbers == {"acknowledged_writes": 2, "overwritten_unseen_as_allowed": 1}
     assert (updates.acked, updates.lost, updates.lost_percent) == (2, 1, 50.0)
     assert updates.lost_by_key == {("b", "k"): (x.index,)}
@@ -45,7 +45,7 @@ def test_latest_stored_value_wins() -> None:
     history = HistoryBuilder(mode=LWW)
     x, y = history.write("x"), history.write("y", by="c2")
     history.ends(stamped(x, 10), stamped(y, 20))
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
     assert find_lost_updates(history.trial()).lost_by_key == {("b", "k"): (x.index,)}
 
 
@@ -66,20 +66,20 @@ def test_read_with_multiple_values_fails() -> None:
     x, y = history.write("x"), history.write("y", by="c2")
     read = history.read(x, y)
     history.ends(stamped(y, 20))
-    assert (_check(history).verdict, _check(history).evidence) == (Verdict.FAIL, (read.index,))
+    assert (_check(history).verdict, _check(history).evidence) == (LabVerdict.FAIL, (read.index,))
 
 
 def test_empty_key_without_delete_fails() -> None:
     history = HistoryBuilder(mode=LWW)
     x = history.write("x")
-    assert (_check(history).verdict, _check(history).evidence) == (Verdict.FAIL, (x.index,))
+    assert (_check(history).verdict, _check(history).evidence) == (LabVerdict.FAIL, (x.index,))
 
 
 def test_final_value_from_failed_or_missing_write_fails() -> None:
     history = HistoryBuilder(mode=LWW)
     failed = history.write("x", outcome=FAIL)
     history.ends(stamped(failed, 20))
-    assert (_check(history).verdict, _check(history).evidence) == (Verdict.FAIL, (failed.index,))
+    assert (_check(history).verdict, _check(history).evidence) == (LabVerdict.FAIL, (failed.index,))
     history.ends("rubbish")
     assert "unwritten" in kinds(_check(history))
 
@@ -90,7 +90,7 @@ def test_final_value_older_than_copy_on_other_node_fails() -> None:
     history.ends(stamped(x, 10))
     history.ends(stamped(y, 25), on=["n5"])
     outcome = _check(history)
-    assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (y.index,))
+    assert (outcome.verdict, outcome.evidence) == (LabVerdict.FAIL, (y.index,))
     assert kinds(outcome) == ["outdated"]
 
 
@@ -99,11 +99,11 @@ def test_trial_without_final_dump_is_invalid_and_counts_no_writes() -> None:
     history.write("x")
     trial = history.trial()
     bare = type(trial)(head=trial.head, operations=trial.operations)
-    assert last_write_wins.check(bare).verdict is Verdict.INVALID
+    assert last_write_wins.check(bare).verdict is LabVerdict.INVALID
     assert find_lost_updates(bare).acked == 0
 
 
 def test_sibling_buckets_are_skipped() -> None:
     history = HistoryBuilder(mode=SIBLINGS)
     history.write("x")
-    assert _check(history).verdict is Verdict.SKIPPED
+    assert _check(history).verdict is LabVerdict.SKIPPED

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import primaries
@@ -16,11 +16,13 @@ MODE = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
 @pytest.mark.parametrize(
     ("side", "at_s", "answered", "verdict"),
     [
-        pytest.param("B", 15.0, True, Verdict.FAIL, marks=pytest.mark.violates("primaries.RULE")),
-        ("B", 15.0, False, Verdict.PASS),
-        ("A", 15.0, True, Verdict.PASS),
-        ("B", 9.995, True, Verdict.PASS),
-        ("B", 19.995, True, Verdict.PASS),
+        pytest.param(
+            "B", 15.0, True, LabVerdict.FAIL, marks=pytest.mark.violates("primaries.RULE")
+        ),
+        ("B", 15.0, False, LabVerdict.PASS),
+        ("A", 15.0, True, LabVerdict.PASS),
+        ("B", 9.995, True, LabVerdict.PASS),
+        ("B", 19.995, True, LabVerdict.PASS),
     ],
 )
 def test_requests_may_succeed_only_where_a_primary_quorum_is_reachable(

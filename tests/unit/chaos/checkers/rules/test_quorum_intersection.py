@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import ClusterSample
 from chaos.checkers.rules import quorum_intersection
@@ -28,7 +28,7 @@ def test_stale_read_is_safety_violation(mode):
         for one in check_standard_rules(stale(mode))
         if one.rule == quorum_intersection.RULE.name
     ]
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.is_safety
     assert outcome.evidence == (1, 2)
 
@@ -52,25 +52,25 @@ def test_read_concurrent_with_write_is_not_stale():
     old = history.write("old", at=(0.1, 0.2))
     history.write("new", at=(2.0, 2.1), after=old)
     history.read(old, by="r", at=(2.05, 2.3))
-    assert quorum_intersection.check(history.trial()).verdict is Verdict.PASS
+    assert quorum_intersection.check(history.trial()).verdict is LabVerdict.PASS
 
 
 def test_stale_read_is_allowed_only_after_disk_loss():
     assert (
         quorum_intersection.check(stale(faults=(fault("wipe", 1.0, 1.0, "n1"),))).verdict
-        is Verdict.SKIPPED
+        is LabVerdict.SKIPPED
     )
     later = stale(faults=(fault("wipe", 9.0, 9.0, "n1"),))
-    assert quorum_intersection.check(later).verdict is Verdict.FAIL
+    assert quorum_intersection.check(later).verdict is LabVerdict.FAIL
 
 
 def test_stale_read_fails_if_wiped_node_never_returns():
     trial = stale(faults=(fault("wipe", 1.0, 1.0, "n1"),))
     last = ClusterSample(at_s=9.0, nodes={}, states={"n1": "stopped"})
-    assert quorum_intersection.check(replace(trial, samples=(last,))).verdict is Verdict.FAIL
+    assert quorum_intersection.check(replace(trial, samples=(last,))).verdict is LabVerdict.FAIL
 
 
 def test_clock_skew_allows_stale_reads_only_for_lww():
     wrong = (fault("clock", 0.0, 9.0, "n1"),)
-    assert quorum_intersection.check(stale(LWW, faults=wrong)).verdict is Verdict.SKIPPED
-    assert quorum_intersection.check(stale(SIBLINGS, faults=wrong)).verdict is Verdict.FAIL
+    assert quorum_intersection.check(stale(LWW, faults=wrong)).verdict is LabVerdict.SKIPPED
+    assert quorum_intersection.check(stale(SIBLINGS, faults=wrong)).verdict is LabVerdict.FAIL

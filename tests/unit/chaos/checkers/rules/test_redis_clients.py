@@ -3,14 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Outcome
+from chaos.checkers.recordings.recording import Action, RequestOutcome
 from chaos.checkers.rules import redis_clients
 from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.experiments.recordings import Cut
 
-OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
+OK, INFO, FAIL = RequestOutcome.OK, RequestOutcome.INFO, RequestOutcome.FAIL
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_final_read_is_checked_against_outcomes_of_two_writes(workload, outcomes
     verdict = {one.rule: one.verdict for one in check_standard_rules(trial)}[
         redis_clients.RULE.name
     ]
-    assert verdict is (Verdict.PASS if holds else Verdict.FAIL)
+    assert verdict is (LabVerdict.PASS if holds else LabVerdict.FAIL)
 
 
 @pytest.mark.parametrize(("reply", "holds"), [("1", False), ("2", True), ("3", False)])

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.recordings.recording import RequestOutcome
 from chaos.checkers.rules.sessions import Guarantee, find_violations
 from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 
@@ -49,7 +49,7 @@ def test_superseding_value_satisfies_read_your_writes(mode: ConsistencyMode) -> 
 
 def test_unacknowledged_and_later_writes_are_not_expected() -> None:
     story = ByHand()
-    story.put("x", 0, 1, by="c1", outcome=Outcome.INFO)
+    story.put("x", 0, 1, by="c1", outcome=RequestOutcome.INFO)
     story.get(from_s=2, until_s=3, by="c1")
     story.put("y", 4, 5, by="c1")
     assert _found(story) == []
@@ -57,7 +57,7 @@ def test_unacknowledged_and_later_writes_are_not_expected() -> None:
 
 def test_monotonic_reads_apply_to_indeterminate_write_once_it_is_read() -> None:
     story = ByHand()
-    write = story.put("x", 0, 1, by="c1", outcome=Outcome.INFO)
+    write = story.put("x", 0, 1, by="c1", outcome=RequestOutcome.INFO)
     story.get("x", from_s=2, until_s=3, by="c2")
     read = story.get(from_s=4, until_s=5, by="c2")
     assert _found(story) == [(SEEN, read, (write,))]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.checkers.rules import sibling_sets
 from tests.unit.chaos.checkers.histories import FAIL, INFO, HistoryBuilder, kinds
 
@@ -18,7 +18,7 @@ def test_blind_and_indeterminate_writes_may_remain_as_siblings() -> None:
     history.write("never", outcome=INFO)
     history.ends(late, y, x)
     outcome = _check(history)
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is LabVerdict.PASS
     assert (outcome.checked, outcome.numbers["most_siblings_at_the_end"]) == (1, 3)
 
 
@@ -27,7 +27,7 @@ def test_missing_sibling_is_reported() -> None:
     x, y = history.write("x"), history.write("y", by="c2")
     history.ends(y)
     outcome = _check(history)
-    assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (x.index,))
+    assert (outcome.verdict, outcome.evidence) == (LabVerdict.FAIL, (x.index,))
 
 
 def test_missing_write_chain_reports_only_last_write() -> None:
@@ -43,7 +43,7 @@ def test_superseded_write_is_false_sibling() -> None:
     y = history.write("y", after=history.read(x))
     history.ends(x, y)
     outcome = _check(history)
-    assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (x.index,))
+    assert (outcome.verdict, outcome.evidence) == (LabVerdict.FAIL, (x.index,))
     assert kinds(outcome) == ["replaced"]
 
 
@@ -52,7 +52,7 @@ def test_indeterminate_write_must_not_coexist_with_value_it_supersedes() -> None
     x = history.write("x")
     y = history.write("y", after=history.read(x), outcome=INFO)
     history.ends(x)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
     history.ends(x, y)
     assert _check(history).evidence == (x.index,)
 
@@ -63,7 +63,7 @@ def test_put_context_covers_returned_siblings() -> None:
     y = history.write("y", by="c2", shows=[x, "?"])
     z = history.write("z", by="c2", after=y)
     history.ends(z)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
 
 
 @pytest.mark.violates("sibling_sets.RULE")
@@ -82,7 +82,7 @@ def test_stored_failed_write_is_detected() -> None:
     x = history.write("x", outcome=FAIL)
     history.ends(x)
     outcome = _check(history)
-    assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (x.index,))
+    assert (outcome.verdict, outcome.evidence) == (LabVerdict.FAIL, (x.index,))
     assert kinds(outcome) == ["refused"]
 
 
@@ -98,7 +98,7 @@ def test_value_written_twice_must_survive_until_both_writes_are_superseded() -> 
     y = history.write("y", after=history.read(x))
     again = history.write("x", node="n2")
     history.ends(x, y)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
     history.ends(y)
     assert _check(history).evidence == (again.index,)
 
@@ -111,7 +111,7 @@ def test_delete_removes_seen_value_and_keeps_concurrent_write(tombstones: int) -
     y = history.write("y", by="c2")
     history.delete(after=seen)
     history.ends(y, tombstones=tombstones)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
     history.ends(x, y, tombstones=tombstones)
     assert _check(history).evidence == (x.index,)
     history.ends(tombstones=tombstones)
@@ -123,7 +123,7 @@ def test_tombstone_proves_that_indeterminate_delete_was_applied() -> None:
     x = history.write("x")
     history.delete(after=history.read(x), outcome=INFO)
     history.ends(x)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
     history.ends(x, tombstones=1)
     assert _check(history).evidence == (x.index,)
 
@@ -134,7 +134,7 @@ def test_ambiguous_tombstone_covers_values_seen_by_both_deletes() -> None:
     history.delete("d1", after=history.read(x), outcome=INFO)
     history.delete("d2", after=history.read(x, y), outcome=INFO)
     history.ends(y, tombstones=1)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is LabVerdict.PASS
     history.ends(x, y, tombstones=1)
     assert _check(history).evidence == (x.index,)
 
@@ -154,5 +154,5 @@ def test_divergent_replicas_are_skipped() -> None:
     history.ends(y)
     history.ends(x, on=["n3"])
     outcome = _check(history)
-    assert outcome.verdict is Verdict.SKIPPED
+    assert outcome.verdict is LabVerdict.SKIPPED
     assert outcome.numbers["keys_left_out"] == 1

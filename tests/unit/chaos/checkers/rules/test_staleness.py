@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.recordings.recording import RequestOutcome
 from chaos.checkers.rules.staleness import (
     MedianAndMax,
     ReadStaleness,
@@ -16,7 +16,7 @@ from chaos.checkers.rules.staleness import (
 )
 from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 
-INFO = Outcome.INFO
+INFO = RequestOutcome.INFO
 
 
 def _read_check(story: ByHand, read: int) -> ReadStaleness:
@@ -69,7 +69,7 @@ def test_read_need_not_return_unacknowledged_writes() -> None:
     story = ByHand()
     story.put("late", 0, 5)
     story.put("unknown", 0, 1, outcome=INFO)
-    story.put("failed", 0, 1, outcome=Outcome.FAIL)
+    story.put("failed", 0, 1, outcome=RequestOutcome.FAIL)
     assert _missed(story, story.get(from_s=4, until_s=6)) == ()
 
 
@@ -163,7 +163,7 @@ def test_empty_lww_read_after_acknowledged_write_is_stale() -> None:
 def test_only_successful_reads_are_counted() -> None:
     story = ByHand()
     story.put("x", 0, 1)
-    story.get(from_s=2, until_s=3, outcome=Outcome.FAIL)
+    story.get(from_s=2, until_s=3, outcome=RequestOutcome.FAIL)
     assert check_reads_for_staleness(story.operations, MODES) == ()
 
 
@@ -215,7 +215,7 @@ def test_reads_of_a_single_copy_are_never_stale(data: st.DataObject) -> None:
             contexts[read] = frozenset(held)
             continue
         lost = data.draw(st.booleans())
-        outcome = INFO if lost else Outcome.OK
+        outcome = INFO if lost else RequestOutcome.OK
         if action == "put":
             story.put(f"v{now_s}", now_s, now_s + 0.5, after=past, outcome=outcome)
         else:

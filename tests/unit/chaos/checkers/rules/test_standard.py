@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict, worst_verdict
+from chaos.checkers.outcomes import LabVerdict, worst_verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, ClusterSample
 from chaos.checkers.rules import (
@@ -60,17 +60,17 @@ def test_mixed_trial_applies_each_rule_to_matching_keys(kind, rule, shown):
     history.operations = [plain, *(replace(one, bucket="other") for one in writes)]
     trial = replace(history.trial(), last_reads=(replace(read, bucket="other"),))
     verdicts = {outcome.rule: outcome.verdict for outcome in check_standard_rules(trial)}
-    assert verdicts[integrity.RULE.name] is verdicts[lost_writes.RULE.name] is Verdict.PASS
+    assert verdicts[integrity.RULE.name] is verdicts[lost_writes.RULE.name] is LabVerdict.PASS
     assert verdicts[rule] is verdicts[definite_failures.RULE.name]
-    assert verdicts[rule] is (Verdict.PASS if shown == ("stored",) else Verdict.FAIL)
+    assert verdicts[rule] is (LabVerdict.PASS if shown == ("stored",) else LabVerdict.FAIL)
 
 
 @pytest.mark.parametrize(
     ("writer", "lost_s", "verdict"),
     [
-        pytest.param("c1", 9.0, Verdict.FAIL, marks=pytest.mark.violates("sessions.RULE")),
-        ("c2", 9.0, Verdict.PASS),
-        ("c1", 0.5, Verdict.SKIPPED),
+        pytest.param("c1", 9.0, LabVerdict.FAIL, marks=pytest.mark.violates("sessions.RULE")),
+        ("c2", 9.0, LabVerdict.PASS),
+        ("c1", 0.5, LabVerdict.SKIPPED),
     ],
 )
 def test_session_token_rule_applies_to_own_writes_until_disk_loss(writer, lost_s, verdict):
@@ -87,23 +87,23 @@ def test_valid_trial_passes_all_rules_with_trial_name() -> None:
     history = HistoryBuilder()
     history.ends(history.write("x"))
     outcomes = check_standard_rules(history.trial())
-    assert worst_verdict(outcome.verdict for outcome in outcomes) is Verdict.PASS
+    assert worst_verdict(outcome.verdict for outcome in outcomes) is LabVerdict.PASS
     assert all(outcome.trial == "t" and outcome.subject for outcome in outcomes)
 
 
 def test_missing_hints_are_allowed_only_after_disk_loss() -> None:
     history = HistoryBuilder(head={"hints": {"stored": 3, **dict.fromkeys(_OTHERS, 0)}})
     history.ends(history.write("x"))
-    assert _of(history, hints.RULE.name) is Verdict.FAIL
+    assert _of(history, hints.RULE.name) is LabVerdict.FAIL
     history.head["faults"] = (fault("wipe", 1.0, 2.0, "n1"),)
     history.samples = [sample(1.0), ClusterSample(at_s=3.0, nodes={}, watched=9, divergent=1)]
-    assert _of(history, hints.RULE.name) is Verdict.PASS
+    assert _of(history, hints.RULE.name) is LabVerdict.PASS
 
 
 _OTHERS = ("delivered", "superseded", "expired", "held")
 
 
-def _of(history: HistoryBuilder, rule: str) -> Verdict:
+def _of(history: HistoryBuilder, rule: str) -> LabVerdict:
     return next(
         outcome.verdict for outcome in check_standard_rules(history.trial()) if outcome.rule == rule
     )
@@ -112,7 +112,7 @@ def _of(history: HistoryBuilder, rule: str) -> Verdict:
 @pytest.mark.parametrize(
     ("kind", "figure"), [("full", "commits_failed_total"), ("wipe", "placement_epoch")]
 )
-@pytest.mark.parametrize(("later", "verdict"), [(1, Verdict.INVALID), (2, Verdict.PASS)])
+@pytest.mark.parametrize(("later", "verdict"), [(1, LabVerdict.INVALID), (2, LabVerdict.PASS)])
 def test_disk_fault_must_show_in_metrics(kind, figure, later, verdict):
     history = HistoryBuilder(head={"faults": (fault(kind, 1.5, 2.0, "n1"),)})
     history.samples = [sample(1.0, **{figure: 1}), sample(2.0, **{figure: later})]

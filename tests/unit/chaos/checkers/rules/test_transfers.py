@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.recordings.transfers import TRANSFERS, Transfer, format_balances
 from chaos.checkers.rules import transfers
@@ -27,10 +27,10 @@ def audited_transfer(outcome, audit_at, a, b):
 @pytest.mark.parametrize(
     ("a", "b", "verdict"),
     [
-        (0, 0, Verdict.PASS),
-        (-5, 5, Verdict.PASS),
-        pytest.param(-5, 0, Verdict.FAIL, marks=PART_IS_VISIBLE),
-        (0, 5, Verdict.FAIL),
+        (0, 0, LabVerdict.PASS),
+        (-5, 5, LabVerdict.PASS),
+        pytest.param(-5, 0, LabVerdict.FAIL, marks=PART_IS_VISIBLE),
+        (0, 5, LabVerdict.FAIL),
     ],
 )
 def test_audit_must_not_see_half_of_a_transfer(a, b, verdict):
@@ -40,17 +40,17 @@ def test_audit_must_not_see_half_of_a_transfer(a, b, verdict):
 @pytest.mark.parametrize(
     ("outcome", "audit_at", "moved", "verdict"),
     [
-        (OK, AFTER, 5, Verdict.PASS),
-        pytest.param(OK, AFTER, 0, Verdict.FAIL, marks=BALANCE_IS_WRONG),
-        (OK, AFTER, 10, Verdict.FAIL),
-        (OK, DURING, 0, Verdict.PASS),
-        (OK, DURING, 5, Verdict.PASS),
-        (OK, BEFORE, 5, Verdict.FAIL),
-        (INFO, AFTER, 0, Verdict.PASS),
-        (INFO, AFTER, 5, Verdict.PASS),
-        (INFO, AFTER, 10, Verdict.FAIL),
-        (FAIL, AFTER, 0, Verdict.PASS),
-        (FAIL, AFTER, 5, Verdict.FAIL),
+        (OK, AFTER, 5, LabVerdict.PASS),
+        pytest.param(OK, AFTER, 0, LabVerdict.FAIL, marks=BALANCE_IS_WRONG),
+        (OK, AFTER, 10, LabVerdict.FAIL),
+        (OK, DURING, 0, LabVerdict.PASS),
+        (OK, DURING, 5, LabVerdict.PASS),
+        (OK, BEFORE, 5, LabVerdict.FAIL),
+        (INFO, AFTER, 0, LabVerdict.PASS),
+        (INFO, AFTER, 5, LabVerdict.PASS),
+        (INFO, AFTER, 10, LabVerdict.FAIL),
+        (FAIL, AFTER, 0, LabVerdict.PASS),
+        (FAIL, AFTER, 5, LabVerdict.FAIL),
     ],
 )
 def test_balances_must_match_the_outcome_of_a_transfer(outcome, audit_at, moved, verdict):

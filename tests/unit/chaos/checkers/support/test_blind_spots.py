@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.checkers.findings import Unknown
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import RecoveryOutcome
 from chaos.checkers.rules import convergence
 from chaos.checkers.support.blind_spots import interpret_wait
@@ -40,13 +40,13 @@ def test_convergence_is_inconclusive_if_a_node_did_not_respond():
     history = HistoryBuilder(samples=[N1_IS_SILENT], head={"converged_after_s": None, "marks": ()})
     history.ends(history.write("x"))
     outcome = convergence.check(history.trial())
-    assert (outcome.verdict, outcome.breaches) == (Verdict.INVALID, ())
+    assert (outcome.verdict, outcome.breaches) == (LabVerdict.INVALID, ())
 
 
 def test_additions_are_not_lost_if_the_final_state_was_not_read():
     history = HistoryBuilder()
     history.write("x")
-    assert check_no_addition_lost(replace(history.trial(), final=())).verdict is Verdict.INVALID
+    assert check_no_addition_lost(replace(history.trial(), final=())).verdict is LabVerdict.INVALID
 
 
 def test_duration_of_a_slow_observation_is_not_a_time_to_converge():

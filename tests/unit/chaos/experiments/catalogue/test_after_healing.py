@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
 from chaos.experiments.catalogue.after_healing import DEFAULT, PAPER, AfterHealing
@@ -42,30 +42,30 @@ def findings_for(name: str, **options: float) -> Findings:
     return AfterHealing().conclude(recording(trial_for(name, **options)))
 
 
-def verdict_for(name: str, **options: float) -> Verdict:
+def verdict_for(name: str, **options: float) -> LabVerdict:
     [outcome] = findings_for(name, **options).rules
     return outcome.verdict
 
 
 @pytest.mark.violates("after_healing.READS_ARE_FRESH")
 def test_stale_read_fails_only_from_two_seconds_after_healing() -> None:
-    assert verdict_for(DEFAULT, stale_s=13.9) is Verdict.PASS
-    assert verdict_for(DEFAULT, stale_s=14.1) is Verdict.FAIL
-    assert verdict_for(DEFAULT, stale_s=14.1, pending=0) is Verdict.FAIL
+    assert verdict_for(DEFAULT, stale_s=13.9) is LabVerdict.PASS
+    assert verdict_for(DEFAULT, stale_s=14.1) is LabVerdict.FAIL
+    assert verdict_for(DEFAULT, stale_s=14.1, pending=0) is LabVerdict.FAIL
 
 
 def test_fresh_reads_are_invalid_if_the_backlog_ended_early() -> None:
-    assert verdict_for(DEFAULT, pending=0) is Verdict.INVALID
+    assert verdict_for(DEFAULT, pending=0) is LabVerdict.INVALID
 
 
 def test_stale_read_is_invalid_if_a_holder_was_late() -> None:
-    assert verdict_for(DEFAULT, stale_s=14.1, late=1) is Verdict.INVALID
+    assert verdict_for(DEFAULT, stale_s=14.1, late=1) is LabVerdict.INVALID
 
 
 @pytest.mark.violates("after_healing.BACKLOG_CAUSES_STALE_READS")
 def test_comparison_is_invalid_if_the_papers_design_had_no_stale_read() -> None:
-    assert verdict_for(PAPER, stale_s=14.1) is Verdict.PASS
-    assert verdict_for(PAPER, stale_s=13.9) is Verdict.INVALID
+    assert verdict_for(PAPER, stale_s=14.1) is LabVerdict.PASS
+    assert verdict_for(PAPER, stale_s=13.9) is LabVerdict.INVALID
 
 
 def test_chart_counts_the_stale_reads_that_the_guarantee_covers() -> None:

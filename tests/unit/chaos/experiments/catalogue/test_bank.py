@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import Action, TrialEvent
 from chaos.checkers.recordings.transfers import INDEPENDENT_TRANSFERS, Transfer, format_balances
 from chaos.experiments.catalogue.bank import INDEPENDENT, compare_methods, tabulate_transfers
@@ -39,7 +39,7 @@ def conclude(audits, transfers=()):
 @pytest.mark.parametrize(("total", "money"), [(80, "80 created"), (-80, "80 lost")])
 def test_wrong_total_is_reported_as_money_created_or_lost(total, money):
     verdict, text = conclude([(BEFORE, OK, 0), (AFTER, OK, total)])
-    assert verdict is Verdict.PASS
+    assert verdict is LabVerdict.PASS
     assert "1/1 audits found a wrong total after healing, and 0/1 before" in text
     assert money in text
 
@@ -47,7 +47,7 @@ def test_wrong_total_is_reported_as_money_created_or_lost(total, money):
 @pytest.mark.violates("bank.INDEPENDENT_WRITES_BREAK_TOTAL")
 def test_run_is_invalid_if_the_total_survives():
     verdict, text = conclude([(BEFORE, OK, 0), (AFTER, OK, 0)])
-    assert verdict is Verdict.INVALID
+    assert verdict is LabVerdict.INVALID
     assert "0/2 audits found a wrong total" in text
     assert "unchanged" in text
 
@@ -55,7 +55,7 @@ def test_run_is_invalid_if_the_total_survives():
 @pytest.mark.parametrize("earlier", [[], [(BEFORE, OK, 0)]])
 def test_final_total_is_not_known_if_every_audit_after_healing_fails(earlier):
     verdict, text = conclude([*earlier, (AFTER, FAIL, 0)])
-    assert verdict is Verdict.INVALID
+    assert verdict is LabVerdict.INVALID
     assert "the final total is not known" in text
     assert "unchanged" not in text
 

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Outcome, Recording, Trial
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import Recording, RequestOutcome, Trial
 from chaos.experiments.catalogue.baseline import DIRECT, MESH, Baseline
 from chaos.experiments.runner.judging import MEASUREMENTS_MATCH_PREDICTIONS, judge_run
 from tests.unit.chaos.checkers.histories import HistoryBuilder, probe
@@ -24,7 +24,7 @@ def trial(name: str, took_ms: float, *, unanswered: int = 0) -> Trial:
         )
         history.ends(history.operations[-2], key=f"k{number}")
     for number in range(unanswered):
-        history.read(key=f"k{number}", outcome=Outcome.INFO)
+        history.read(key=f"k{number}", outcome=RequestOutcome.INFO)
     return history.trial()
 
 
@@ -38,22 +38,22 @@ def findings_for(run: Recording) -> Findings:
 
 def test_healthy_cluster_passes() -> None:
     judgement = judge_run(Baseline(), both())
-    assert judgement.verdict is Verdict.PASS
+    assert judgement.verdict is LabVerdict.PASS
     names = "answered_percent", "with_proxies_ms", "without_ms"
     assert observed(judgement.findings, *names) == [pytest.approx((100, 4, 2))]
 
 
 def test_availability_below_threshold_fails() -> None:
     judgement = judge_run(Baseline(), both(unanswered=2))
-    assert judgement.verdict is Verdict.FAIL
+    assert judgement.verdict is LabVerdict.FAIL
     outcomes = [
         rule
         for rule in judgement.findings.rules
         if rule.rule == MEASUREMENTS_MATCH_PREDICTIONS.name
     ]
     assert {one.trial: one.verdict for one in outcomes} == {
-        MESH: Verdict.FAIL,
-        DIRECT: Verdict.PASS,
+        MESH: LabVerdict.FAIL,
+        DIRECT: LabVerdict.PASS,
     }
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import RequestOutcome
 from chaos.experiments.catalogue.cart import (
     LAST,
     NO_ITEM_IS_LOST,
@@ -46,8 +46,8 @@ def taken_out_on_one_side() -> Sets:
 
 def test_item_restored_by_concurrent_write_passes() -> None:
     findings = findings_for(taken_out_on_one_side())
-    assert rule(findings, NO_ITEM_IS_LOST).verdict is Verdict.PASS
-    assert rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).verdict is Verdict.PASS
+    assert rule(findings, NO_ITEM_IS_LOST).verdict is LabVerdict.PASS
+    assert rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).verdict is LabVerdict.PASS
     assert (
         rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).checked,
         rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).numbers,
@@ -81,7 +81,7 @@ def test_item_resurrected_without_concurrent_write_fails() -> None:
     sets.adds(CART, "c1", 11, "2", first)
     sets.ends(CART, first)
     outcome = rule(findings_for(sets), ONLY_CONFLICTS_RESTORE_ITEMS)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert len(outcome.breaches) == 1
     assert outcome.evidence == (3,)
 
@@ -102,7 +102,7 @@ def test_failed_write_does_not_explain_resurrected_item() -> None:
     first = sets.adds(CART, "c1", 1, "1 2")
     seen = sets.read(CART, "c4", 11, first)
     sets.adds(CART, "c1", 12, "2", first)
-    sets.write(CART, "c4", 13, "1 2 3", after=seen, outcome=Outcome.FAIL)
+    sets.write(CART, "c4", 13, "1 2 3", after=seen, outcome=RequestOutcome.FAIL)
     [one] = found(sets, "1")
     assert one.concurrent_write is None
 
@@ -115,7 +115,7 @@ def test_item_missing_without_removal_fails() -> None:
     sets.adds(CART, "c4", 11, "1 3", first)
     sets.ends(CART, one)
     outcome = rule(findings_for(sets), NO_ITEM_IS_LOST)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert [one.place for one in outcome.breaches] == [("sloppy", "k")]
 
 
@@ -125,11 +125,11 @@ def test_lww_losses_are_counted_but_pass() -> None:
     sets.adds(cart, "c1", 11, "1 2", first)
     sets.ends(cart, sets.adds(cart, "c4", 12, "1 3", first))
     findings = findings_for(sets)
-    assert rule(findings, NO_ITEM_IS_LOST).verdict is Verdict.PASS
+    assert rule(findings, NO_ITEM_IS_LOST).verdict is LabVerdict.PASS
     assert observed(findings, "lost", "added")[1] == (1, 3)
 
 
 def test_trial_without_cart_operations_is_invalid() -> None:
     findings = findings_for(make_sets())
-    assert rule(findings, NO_ITEM_IS_LOST).verdict is Verdict.INVALID
-    assert rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).verdict is Verdict.INVALID
+    assert rule(findings, NO_ITEM_IS_LOST).verdict is LabVerdict.INVALID
+    assert rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).verdict is LabVerdict.INVALID

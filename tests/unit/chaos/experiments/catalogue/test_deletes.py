@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
-from chaos.experiments.catalogue.deletes import ONE, SLOPPY, STRICT, Deletes
+from chaos.experiments.catalogue.deletes import ONE, SLOPPY, STRICT, DeletesExperiment
 from chaos.experiments.measurements.tombstones import (
     BURIED,
     COLLECTION_WAITS_FOR_PRIMARIES,
@@ -46,7 +46,7 @@ class Story:
             "marks": self.marks,
             "figures": self.figures,
         }
-        return Deletes().conclude(recording(self.history.trial()))
+        return DeletesExperiment().conclude(recording(self.history.trial()))
 
 
 def _noted(operation: Operation, note: str) -> Operation:
@@ -58,7 +58,7 @@ def test_permanent_delete_passes_all_rules() -> None:
     story.read(at=(4.0, 4.1))
     story.read(at=(31.0, 31.1), note=FINAL_READ)
     findings = story.findings()
-    assert [one for one in findings.rules if one.verdict is not Verdict.PASS] == []
+    assert [one for one in findings.rules if one.verdict is not LabVerdict.PASS] == []
 
 
 @pytest.mark.parametrize("at", [(4.0, 4.1), (31.0, 31.1)])
@@ -67,7 +67,7 @@ def test_strict_read_of_deleted_value_fails(at: tuple[float, float]) -> None:
     story = Story()
     back = story.read(story.value, at=at)
     outcome = rule(story.findings(), DELETED_VALUES_STAY_DELETED)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.evidence == (2, back.index)
 
 
@@ -75,15 +75,15 @@ def test_read_concurrent_with_delete_may_return_value() -> None:
     story = Story()
     story.read(story.value, at=(3.25, 3.4))
     story.read(at=(4.0, 4.1))
-    assert rule(story.findings(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
+    assert rule(story.findings(), DELETED_VALUES_STAY_DELETED).verdict is LabVerdict.PASS
 
 
 def test_sloppy_read_may_return_deleted_value_until_reaped() -> None:
     story = Story(SLOPPY)
     story.read(story.value, at=(4.0, 4.1))
-    assert rule(story.findings(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
+    assert rule(story.findings(), DELETED_VALUES_STAY_DELETED).verdict is LabVerdict.PASS
     story.read(story.value, at=(31.0, 31.1))
-    assert rule(story.findings(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.FAIL
+    assert rule(story.findings(), DELETED_VALUES_STAY_DELETED).verdict is LabVerdict.FAIL
 
 
 def test_value_concurrent_with_delete_may_be_read() -> None:
@@ -92,8 +92,8 @@ def test_value_concurrent_with_delete_may_be_read() -> None:
     story.history.ends(beside)
     story.read(beside, at=(31.0, 31.1), note=FINAL_READ)
     findings = story.findings()
-    assert rule(findings, DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
-    assert rule(findings, READS_MATCH_PRIMARIES).verdict is Verdict.PASS
+    assert rule(findings, DELETED_VALUES_STAY_DELETED).verdict is LabVerdict.PASS
+    assert rule(findings, READS_MATCH_PRIMARIES).verdict is LabVerdict.PASS
 
 
 @pytest.mark.violates("tombstones.READS_MATCH_PRIMARIES")
@@ -103,37 +103,39 @@ def test_final_read_missing_stored_value_fails() -> None:
     story.history.ends(anew)
     look = story.read(at=(31.5, 31.6), note=FINAL_READ)
     outcome = rule(story.findings(), READS_MATCH_PRIMARIES)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.evidence == (look.index,)
 
 
 def test_deletes_without_reads_are_invalid() -> None:
-    assert rule(Story().findings(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.INVALID
+    assert rule(Story().findings(), DELETED_VALUES_STAY_DELETED).verdict is LabVerdict.INVALID
 
 
 @pytest.mark.violates("tombstones.COLLECTION_WAITS_FOR_PRIMARIES")
 def test_tombstone_reaped_while_primary_is_down_fails() -> None:
     story = Story()
     story.figures = {BURIED: 0.0, MISSING: 1.0}
-    assert rule(story.findings(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is Verdict.FAIL
+    assert rule(story.findings(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is LabVerdict.FAIL
     story.figures = {}
-    assert rule(story.findings(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is Verdict.INVALID
+    assert rule(story.findings(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is LabVerdict.INVALID
 
 
 @pytest.mark.violates("tombstones.TOMBSTONES_ARE_COLLECTED")
 def test_tombstones_never_reaped_fail() -> None:
     story = Story()
     story.marks = marks(warm=0.5, healed=10.0, quiet=32.0)
-    assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.INVALID, "not seen"
+    assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is LabVerdict.INVALID, (
+        "not seen"
+    )
     story.history.samples = [sample(69.0)]
-    assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.FAIL
+    assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is LabVerdict.FAIL
 
 
 def test_leftover_tombstone_on_one_node_fails() -> None:
     story = Story()
     story.history.ends(tombstones=1, on=["n2"])
     outcome = rule(story.findings(), TOMBSTONES_ARE_COLLECTED)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert [(one.node, one.place) for one in outcome.breaches] == [("n2", ("b", "k"))]
 
 
@@ -141,4 +143,4 @@ def test_tombstone_with_live_sibling_need_not_be_reaped() -> None:
     story = Story()
     beside = story.history.write("beside", at=(3.1, 3.15), by="c4")
     story.history.ends(beside, tombstones=1)
-    assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.PASS
+    assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is LabVerdict.PASS

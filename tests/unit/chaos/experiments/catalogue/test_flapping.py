@@ -5,8 +5,8 @@ from collections.abc import Mapping
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Outcome, Recording
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import Recording, RequestOutcome
 from chaos.experiments.catalogue.flapping import FLAPPING_CAUSES_NO_STORM, MODES, FlappingNetwork
 from chaos.experiments.catalogue.halves import SIDES
 from chaos.experiments.runner.judging import MEASUREMENTS_MATCH_PREDICTIONS, judge_run
@@ -17,7 +17,9 @@ from tests.unit.chaos.experiments.recordings import named, recording
 USUAL = {"peer_dials_total": 8.0, "opinions_changed_total": 4.0, "hints_stored_total": 1.0}
 
 
-def run(counted: Mapping[str, float], *, afterwards: Outcome = Outcome.OK) -> Recording:
+def run(
+    counted: Mapping[str, float], *, afterwards: RequestOutcome = RequestOutcome.OK
+) -> Recording:
     """Two cuts of two ways in five seconds; each of five nodes counts so much in it."""
     history = HistoryBuilder(mode=MODES[0])
     for at_s in (2.1, 2.2, 2.3, 3.5, 5.0):
@@ -50,7 +52,7 @@ def test_activity_within_limits_passes() -> None:
         peer_dials_total=3.0, opinions_changed_total=2.0, hints_stored_total=1.0
     )
     outcome = rule(findings, FLAPPING_CAUSES_NO_STORM, "drop")
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is LabVerdict.PASS
     assert outcome.numbers == {
         "dials": 15,
         "changes": 10,
@@ -73,21 +75,21 @@ def test_activity_within_limits_passes() -> None:
 def test_any_counter_above_limit_fails(name: str, number: str) -> None:
     quiet = {"peer_dials_total": 3.0, "opinions_changed_total": 2.0}
     outcome = rule(findings_for(**{**quiet, name: 100.0}), FLAPPING_CAUSES_NO_STORM, "drop")
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.numbers[number] == 500
 
 
 def test_trial_without_reconnects_is_invalid() -> None:
     outcome = rule(findings_for(opinions_changed_total=2.0), FLAPPING_CAUSES_NO_STORM, "drop")
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert outcome.numbers["dials"] == 0
 
 
 def test_failures_after_flapping_ends_violate_prediction() -> None:
-    made = run({"peer_dials_total": 3.0}, afterwards=Outcome.INFO)
+    made = run({"peer_dials_total": 3.0}, afterwards=RequestOutcome.INFO)
     [outcome] = [
         r
         for r in judge_run(FlappingNetwork(), made).findings.rules
         if r.rule == MEASUREMENTS_MATCH_PREDICTIONS.name
     ]
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL

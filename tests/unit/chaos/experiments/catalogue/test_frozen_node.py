@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.experiments.catalogue.frozen_node import (
     MODES,
     RESUMED_NODE_IS_UP,
@@ -44,14 +44,14 @@ def findings_for(
 
 def test_timely_rejoin_passes() -> None:
     findings = findings_for()
-    assert rule(findings, RESUMED_NODE_IS_UP).verdict is Verdict.PASS
+    assert rule(findings, RESUMED_NODE_IS_UP).verdict is LabVerdict.PASS
     assert measured(findings)["until_all_saw_all_as_up_s"] == pytest.approx(1.0)
 
 
 @pytest.mark.parametrize("back_at_s", [None, 25.0])
 @pytest.mark.violates("frozen_node.RESUMED_NODE_IS_UP")
 def test_late_or_missing_rejoin_fails(back_at_s: float | None) -> None:
-    assert rule(findings_for(back_at_s=back_at_s), RESUMED_NODE_IS_UP).verdict is Verdict.FAIL
+    assert rule(findings_for(back_at_s=back_at_s), RESUMED_NODE_IS_UP).verdict is LabVerdict.FAIL
 
 
 def test_first_second_availability_matches_prediction() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.experiments.catalogue import index
@@ -25,7 +25,7 @@ def cut(mode: ConsistencyMode, *, a_percent: int, b_percent: int) -> Cut:
     return made
 
 
-def verdict_on_predictions(made: Cut) -> tuple[Verdict, int, list[tuple]]:
+def verdict_on_predictions(made: Cut) -> tuple[LabVerdict, int, list[tuple]]:
     judgement = judge_run(HALF_SPLIT, recording(made.trial(), experiment="half-split"))
     [outcome] = [
         rule
@@ -42,18 +42,18 @@ def test_availability_matching_prediction_passes(mode: ConsistencyMode, b_percen
     verdict, compared, missed = verdict_on_predictions(
         cut(mode, a_percent=100, b_percent=b_percent)
     )
-    assert (verdict, compared, missed) == (Verdict.PASS, 2, [])
+    assert (verdict, compared, missed) == (LabVerdict.PASS, 2, [])
 
 
 def test_strict_quorum_success_in_minority_partition_fails() -> None:
     verdict, compared, missed = verdict_on_predictions(cut(STRICT, a_percent=100, b_percent=100))
-    assert verdict is Verdict.FAIL
+    assert verdict is LabVerdict.FAIL
     assert (compared, missed) == (2, [("B", 100, 0)])
 
 
 def test_sloppy_quorum_below_full_availability_fails() -> None:
     verdict, compared, missed = verdict_on_predictions(cut(SLOPPY, a_percent=100, b_percent=90))
-    assert verdict is Verdict.FAIL
+    assert verdict is LabVerdict.FAIL
     assert (compared, missed) == (2, [("B", 90, 100)])
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Outcome
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import RequestOutcome
 from chaos.experiments.catalogue.heal_storm import (
     AVAILABLE_DURING_RECOVERY,
     HINTS_DRAIN_UNDER_LOAD,
@@ -18,7 +18,11 @@ from tests.unit.chaos.experiments.recordings import recording
 
 
 def findings_for(
-    *, held: float = 100.0, left: float = 0.0, outcome: Outcome = Outcome.OK, took_s: float = 0.02
+    *,
+    held: float = 100.0,
+    left: float = 0.0,
+    outcome: RequestOutcome = RequestOutcome.OK,
+    took_s: float = 0.02,
 ) -> Findings:
     """A cut from 2 to 12 s; n1 holds hints when it is healed, and delivers all but those left."""
     history = HistoryBuilder(mode=SLOPPY)
@@ -43,7 +47,7 @@ def findings_for(
 
 def test_recovery_under_load_passes() -> None:
     findings = findings_for()
-    assert [outcome.verdict for outcome in findings.rules] == [Verdict.PASS] * 2
+    assert [outcome.verdict for outcome in findings.rules] == [LabVerdict.PASS] * 2
     found = measured(findings)
     assert found["hints_held_at_the_healing"] == 100
     assert found["until_they_were_delivered_s"] is not None
@@ -63,16 +67,16 @@ def test_peak_repair_rate_is_measured() -> None:
 @pytest.mark.violates("heal_storm.HINTS_DRAIN_UNDER_LOAD")
 def test_hints_not_drained_under_load_fail() -> None:
     outcome = rule(findings_for(left=60.0), HINTS_DRAIN_UNDER_LOAD)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert (outcome.checked, outcome.numbers["left"]) == (100, 60)
 
 
 def test_partition_without_hints_makes_trial_invalid() -> None:
-    assert rule(findings_for(held=0.0), HINTS_DRAIN_UNDER_LOAD).verdict is Verdict.INVALID
+    assert rule(findings_for(held=0.0), HINTS_DRAIN_UNDER_LOAD).verdict is LabVerdict.INVALID
 
 
 @pytest.mark.violates("heal_storm.AVAILABLE_DURING_RECOVERY")
 def test_failed_requests_during_recovery_fail() -> None:
-    outcome = rule(findings_for(outcome=Outcome.FAIL), AVAILABLE_DURING_RECOVERY)
-    assert outcome.verdict is Verdict.FAIL
+    outcome = rule(findings_for(outcome=RequestOutcome.FAIL), AVAILABLE_DURING_RECOVERY)
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.evidence

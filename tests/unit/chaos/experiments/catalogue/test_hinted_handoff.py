@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.findings import Findings, Measurement
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.experiments.catalogue.hinted_handoff import (
     HINTS_SURVIVE_CRASH,
     HOLDERS_DELIVER_INDEPENDENTLY,
@@ -63,9 +63,9 @@ def held(findings: Findings) -> Measurement:
 def test_predicts_one_hint_per_key_written_during_outage() -> None:
     findings = findings_for()
     assert (held(findings).measured, held(findings).predicted) == (2.0, 2)
-    others = {one.rule: one.verdict for one in findings.rules if one.verdict is not Verdict.PASS}
+    others = {one.rule: one.verdict for one in findings.rules if one.verdict is not LabVerdict.PASS}
     assert others == {
-        HOLDERS_DELIVER_INDEPENDENTLY.name: Verdict.SKIPPED
+        HOLDERS_DELIVER_INDEPENDENTLY.name: LabVerdict.SKIPPED
     }  # only the killed node held hints
 
 
@@ -76,29 +76,32 @@ def test_fewer_hints_than_keys_violate_prediction() -> None:
 
 def test_losing_hints_when_their_holder_crashes_fails() -> None:
     outcome = rule(findings_for(delivered=1.0), HINTS_SURVIVE_CRASH)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert (outcome.checked, outcome.numbers) == (2, {"delivered": 1})
 
 
 def test_trial_is_invalid_if_crashed_node_held_no_hints() -> None:
     assert (
-        rule(findings_for(kept=0.0, delivered=0.0), HINTS_SURVIVE_CRASH).verdict is Verdict.INVALID
+        rule(findings_for(kept=0.0, delivered=0.0), HINTS_SURVIVE_CRASH).verdict
+        is LabVerdict.INVALID
     )
 
 
 @pytest.mark.violates("hinted_handoff.HOLDERS_DELIVER_INDEPENDENTLY")
 def test_handoff_blocked_by_another_dead_node_fails() -> None:
     outcome = rule(findings_for(left=3.0), HOLDERS_DELIVER_INDEPENDENTLY)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.numbers == {"undelivered": 3}
 
 
 def test_missing_hint_count_is_invalid() -> None:
-    assert rule(findings_for(left=None), HOLDERS_DELIVER_INDEPENDENTLY).verdict is Verdict.INVALID
+    assert (
+        rule(findings_for(left=None), HOLDERS_DELIVER_INDEPENDENTLY).verdict is LabVerdict.INVALID
+    )
 
 
 @pytest.mark.violates("hinted_handoff.REPAIRED_ONLY_BY_HINTS")
 def test_repair_by_anti_entropy_makes_trial_invalid() -> None:
     outcome = rule(findings_for(mended=1.0), REPAIRED_ONLY_BY_HINTS)
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert outcome.numbers["by_anti_entropy"] == 1

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import RecordedFault
 from chaos.experiments.catalogue.kill_storm import (
     KILLED_NODES_RECOVER,
@@ -47,7 +47,7 @@ def findings_for(*, back_after_s: float = 1.0, answered: bool = True) -> Finding
 
 def test_slowest_restart_time_is_reported() -> None:
     outcome = rule(findings_for(back_after_s=1.5), KILLED_NODES_RECOVER)
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is LabVerdict.PASS
     assert outcome.checked == 12
     assert outcome.numbers["slowest_start_s"] == 1.5
 
@@ -55,7 +55,7 @@ def test_slowest_restart_time_is_reported() -> None:
 @pytest.mark.violates("kill_storm.KILLED_NODES_RECOVER")
 def test_slow_restart_fails() -> None:
     outcome = rule(findings_for(back_after_s=RECOVERS_S_MAX + 1), KILLED_NODES_RECOVER)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert (len(outcome.breaches), outcome.numbers["slowest_start_s"]) == (5, 21)
 
 

@@ -4,11 +4,11 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import (
     Action,
     Operation,
-    Outcome,
+    RequestOutcome,
     StoreKind,
     Trial,
     TrialMetadata,
@@ -32,7 +32,7 @@ from tests.unit.chaos.experiments.recordings import recording
 GET, SET, DEL = Action.GET, Action.PUT, Action.DELETE
 
 
-def asked(action, key, at_s, value=None, *, of="logins", side="near", outcome=Outcome.OK):
+def asked(action, key, at_s, value=None, *, of="logins", side="near", outcome=RequestOutcome.OK):
     return Operation(
         index=0,
         workload=of,
@@ -76,7 +76,7 @@ def split_brain(name, **head):
         asked(SET, "lock", 6.5, of="locks", side="far"),
         asked(GET, "k", 7, "old", of="sessions"),
         asked(GET, "k", 7, "new", of="sessions", side="far"),
-        asked(SET, "c", 9, outcome=Outcome.INFO),
+        asked(SET, "c", 9, outcome=RequestOutcome.INFO),
         there="a",
         gone="bc",
         **head,
@@ -100,7 +100,7 @@ def test_anomalies_include_redis_stale_reads_and_lost_writes():
 
 
 def test_reading_indeterminate_write_is_stale_only_if_seen_before_newer_write():
-    unconfirmed = asked(SET, "k", 1, "x", of="sessions", outcome=Outcome.INFO)
+    unconfirmed = asked(SET, "k", 1, "x", of="sessions", outcome=RequestOutcome.INFO)
     rest = asked(SET, "k", 5, "y", of="sessions"), asked(GET, "k", 6, "x", of="sessions")
     seen = asked(GET, "k", 2, "x", of="sessions")
     assert measure_fault_cost(trial("cut-redis-safe", unconfirmed, *rest)).stale == 0
@@ -110,11 +110,11 @@ def test_reading_indeterminate_write_is_stale_only_if_seen_before_newer_write():
 @pytest.mark.parametrize(
     ("name", "store", "verdict"),
     [
-        ("cut-redis", StoreKind.REDIS, Verdict.PASS),
+        ("cut-redis", StoreKind.REDIS, LabVerdict.PASS),
         pytest.param(
             "cut-loose",
             StoreKind.CLUSTER,
-            Verdict.FAIL,
+            LabVerdict.FAIL,
             marks=pytest.mark.violates("leader.RULED_OUT_COSTS_ARE_ZERO"),
         ),
     ],
@@ -127,17 +127,18 @@ def test_anomalies_count_as_failure_for_dynamo_but_not_for_redis(name, store, ve
 def test_fully_rejected_workload_is_invalid(lacking):
     done = [asked(SET, "a", 1), asked(GET, "k", 2, of="sessions"), asked(SET, "l", 2, of="locks")]
     assert (
-        LeaderComparison().rules(trial("cut-strict", *done, there="a"))[-1].verdict is Verdict.PASS
+        LeaderComparison().rules(trial("cut-strict", *done, there="a"))[-1].verdict
+        is LabVerdict.PASS
     )
-    done = [replace(o, outcome=Outcome.FAIL) if o.workload == lacking else o for o in done]
+    done = [replace(o, outcome=RequestOutcome.FAIL) if o.workload == lacking else o for o in done]
     assert (
         LeaderComparison().rules(trial("cut-strict", *done, there="a"))[-1].verdict
-        is Verdict.INVALID
+        is LabVerdict.INVALID
     )
 
 
 def test_trial_without_requests_is_invalid():
-    assert LeaderComparison().rules(trial("cut-strict"))[-1].verdict is Verdict.INVALID
+    assert LeaderComparison().rules(trial("cut-strict"))[-1].verdict is LabVerdict.INVALID
 
 
 def test_missing_redis_server_error_suggests_install(monkeypatch, tmp_path):
@@ -151,10 +152,10 @@ def test_missing_redis_server_error_suggests_install(monkeypatch, tmp_path):
 @pytest.mark.parametrize(
     ("there", "gone", "verdict"),
     [
-        ("a", "b", Verdict.PASS),
-        ("", "ab", Verdict.FAIL),
-        ("ab", "", Verdict.FAIL),
-        ("a", "", Verdict.INVALID),
+        ("a", "b", LabVerdict.PASS),
+        ("", "ab", LabVerdict.FAIL),
+        ("ab", "", LabVerdict.FAIL),
+        ("a", "", LabVerdict.INVALID),
     ],
 )
 def test_session_must_exist_exactly_until_logout(there, gone, verdict):
@@ -165,8 +166,10 @@ def test_session_must_exist_exactly_until_logout(there, gone, verdict):
 @pytest.mark.parametrize(
     ("logout", "verdict"),
     [
-        pytest.param(Outcome.FAIL, Verdict.FAIL, marks=pytest.mark.violates("web_sessions.RULE")),
-        (Outcome.INFO, Verdict.PASS),
+        pytest.param(
+            RequestOutcome.FAIL, LabVerdict.FAIL, marks=pytest.mark.violates("web_sessions.RULE")
+        ),
+        (RequestOutcome.INFO, LabVerdict.PASS),
     ],
 )
 def test_failed_logout_does_not_explain_lost_session(logout, verdict):
@@ -177,14 +180,14 @@ def test_failed_logout_does_not_explain_lost_session(logout, verdict):
 @pytest.mark.parametrize(
     ("gone", "lag_s", "verdict"),
     [
-        ("c", 2.1, Verdict.PASS),
+        ("c", 2.1, LabVerdict.PASS),
         pytest.param(
-            "bc", 2.1, Verdict.FAIL, marks=pytest.mark.violates("regions.LOSS_IS_WITHIN_LAG")
+            "bc", 2.1, LabVerdict.FAIL, marks=pytest.mark.violates("regions.LOSS_IS_WITHIN_LAG")
         ),
-        ("ac", 2.1, Verdict.FAIL),
-        ("c", 0.5, Verdict.FAIL),
-        ("bc", 60, Verdict.INVALID),
-        ("", 2.1, Verdict.INVALID),
+        ("ac", 2.1, LabVerdict.FAIL),
+        ("c", 0.5, LabVerdict.FAIL),
+        ("bc", 60, LabVerdict.INVALID),
+        ("", 2.1, LabVerdict.INVALID),
     ],
 )
 def test_region_outage_may_lose_only_local_writes_within_replication_lag(gone, lag_s, verdict):
@@ -200,18 +203,18 @@ def test_region_outage_may_lose_only_local_writes_within_replication_lag(gone, l
 @pytest.mark.parametrize(
     ("side", "at_s", "verdict"),
     [
-        ("us", 6, Verdict.SKIPPED),
+        ("us", 6, LabVerdict.SKIPPED),
         pytest.param(
             "us",
             4,
-            Verdict.FAIL,
+            LabVerdict.FAIL,
             marks=pytest.mark.violates("regions.RUNNING_REGIONS_ARE_AVAILABLE"),
         ),
-        ("eu", 6, Verdict.FAIL),
+        ("eu", 6, LabVerdict.FAIL),
     ],
 )
 def test_only_requests_to_a_lost_region_may_fail(side, at_s, verdict):
-    failed = asked(SET, "a", at_s, side=side, outcome=Outcome.INFO)
+    failed = asked(SET, "a", at_s, side=side, outcome=RequestOutcome.INFO)
     assert check_no_request_fails(trial("lost", failed, marks=marks(asked=5.0))).verdict is verdict
 
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.checkers.findings import JobCounts
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.commands import RedisCommand
 from chaos.checkers.recordings.expiry import EARLY, LATE
 from chaos.checkers.recordings.modes import SLOPPY
@@ -22,7 +22,12 @@ from chaos.experiments.from_file import check_old_disk_refused
 from chaos.report.sentences import describe_findings
 from tests.unit.chaos.checkers.histories import INFO, NODES, OK, HistoryBuilder, fault, marks
 
-PASS, FAIL, INVALID, SKIPPED = Verdict.PASS, Verdict.FAIL, Verdict.INVALID, Verdict.SKIPPED
+PASS, FAIL, INVALID, SKIPPED = (
+    LabVerdict.PASS,
+    LabVerdict.FAIL,
+    LabVerdict.INVALID,
+    LabVerdict.SKIPPED,
+)
 
 
 def with_figures(figures):

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import STRICT
 from chaos.experiments.catalogue.lost_disk import (
     REPAIR_BYTES_ARE_BOUNDED,
@@ -68,7 +68,7 @@ def findings_for(
 
 def test_all_keys_are_copied_to_wiped_disk() -> None:
     findings = findings_for()
-    assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
+    assert all(outcome.verdict is LabVerdict.PASS for outcome in findings.rules)
     moved, sent, _ = findings.measurements
     assert (moved.measured, moved.predicted) == (10.0, 10)
     assert sent.measured == 10.0
@@ -76,7 +76,7 @@ def test_all_keys_are_copied_to_wiped_disk() -> None:
 
 def test_only_missed_keys_are_copied_to_returning_node() -> None:
     findings = findings_for(wiped=False, pulled=2.0, sent_bytes=2500.0, missed=2)
-    assert rule(findings, REPAIR_COPIES_ARE_BOUNDED).verdict is Verdict.PASS
+    assert rule(findings, REPAIR_COPIES_ARE_BOUNDED).verdict is LabVerdict.PASS
     assert (
         rule(findings, REPAIR_COPIES_ARE_BOUNDED).checked,
         measured(findings)["keys_copied"],
@@ -87,38 +87,39 @@ def test_only_missed_keys_are_copied_to_returning_node() -> None:
 @pytest.mark.violates("lost_disk.REPAIR_BYTES_ARE_BOUNDED")
 def test_copying_too_many_keys_fails() -> None:
     outcome = rule(findings_for(wiped=False, pulled=10.0, missed=2), REPAIR_COPIES_ARE_BOUNDED)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert (outcome.checked, outcome.numbers) == (2, {"copies": 10})
 
 
 def test_sending_too_many_bytes_fails() -> None:
     findings = findings_for(wiped=False, pulled=1.0, sent_bytes=10.0 * VALUE_BYTES, missed=1)
-    assert rule(findings, REPAIR_COPIES_ARE_BOUNDED).verdict is Verdict.PASS
-    assert rule(findings, REPAIR_BYTES_ARE_BOUNDED).verdict is Verdict.FAIL
+    assert rule(findings, REPAIR_COPIES_ARE_BOUNDED).verdict is LabVerdict.PASS
+    assert rule(findings, REPAIR_BYTES_ARE_BOUNDED).verdict is LabVerdict.FAIL
 
 
 def test_trial_without_divergence_is_invalid() -> None:
     assert (
         rule(findings_for(wiped=False, missed=0), REPAIR_COPIES_ARE_BOUNDED).verdict
-        is Verdict.INVALID
+        is LabVerdict.INVALID
     )
 
 
 def test_repair_by_other_means_makes_trial_invalid() -> None:
     outcome = rule(findings_for(pulled=3.0), REPAIR_COPIES_ARE_BOUNDED)
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert (outcome.checked, outcome.numbers) == (10, {"copies": 3})
 
 
 def test_missing_repair_is_left_to_convergence_rule() -> None:
     assert (
         rule(findings_for(pulled=0.0, equal=False), REPAIR_COPIES_ARE_BOUNDED).verdict
-        is Verdict.PASS
+        is LabVerdict.PASS
     )
 
 
 @pytest.mark.violates("lost_disk.REPAIRED_ONLY_BY_ANTI_ENTROPY")
 def test_repair_by_hints_makes_trial_invalid() -> None:
     assert (
-        rule(findings_for(delivered=3.0), REPAIRED_ONLY_BY_ANTI_ENTROPY).verdict is Verdict.INVALID
+        rule(findings_for(delivered=3.0), REPAIRED_ONLY_BY_ANTI_ENTROPY).verdict
+        is LabVerdict.INVALID
     )

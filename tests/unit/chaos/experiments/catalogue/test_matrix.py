@@ -3,9 +3,15 @@
 import msgspec
 import pytest
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, StoredSibling, Trial
+from chaos.checkers.recordings.recording import (
+    Action,
+    Operation,
+    RequestOutcome,
+    StoredSibling,
+    Trial,
+)
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.experiments.catalogue.matrix import (
     MODES,
@@ -55,20 +61,21 @@ def of_workload(trial: Trial, workload: str) -> Trial:
 def test_set_with_all_additions_passes() -> None:
     trial = sets(element(1, "x"), element(2, "y"))
     outcome = check_set_additions(trial)
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is LabVerdict.PASS
     assert outcome.checked == 2
 
 
 @pytest.mark.violates("additions.NO_ADDITION_IS_LOST")
 def test_sibling_set_with_lost_addition_fails() -> None:
     outcome = check_set_additions(sets(element(2, "y")))
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.evidence == (1,)
 
 
 def test_trial_without_additions_is_invalid() -> None:
     assert (
-        check_set_additions(of_workload(HistoryBuilder().trial(), SETS)).verdict is Verdict.INVALID
+        check_set_additions(of_workload(HistoryBuilder().trial(), SETS)).verdict
+        is LabVerdict.INVALID
     )
 
 
@@ -108,8 +115,8 @@ def registers(mode: ConsistencyMode, *, stale: bool) -> Trial:
     seen = history.read(first, at=(2.0, 2.1))
     second = history.write("y", after=seen, at=(12.0, 12.1))
     history.read(first if stale else second, at=(13.0, 13.1))
-    history.write("z", at=(14.0, 14.1), outcome=Outcome.INFO)
-    history.read(at=(15.0, 15.1), outcome=Outcome.INFO)
+    history.write("z", at=(14.0, 14.1), outcome=RequestOutcome.INFO)
+    history.read(at=(15.0, 15.1), outcome=RequestOutcome.INFO)
     return of_workload(history.trial(), REGISTERS)
 
 

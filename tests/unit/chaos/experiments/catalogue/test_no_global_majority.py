@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.experiments.catalogue.no_global_majority import (
     BRIDGE,
     PEER_STATUS_IS_STABLE,
@@ -41,18 +41,20 @@ def findings_for(*, changes: float = 0.0, known: bool = True) -> Findings:
 
 @pytest.mark.parametrize("shape", [RING, BRIDGE])
 def test_stable_peer_status_passes(shape: str) -> None:
-    assert rule(findings_for(changes=2.0), PEER_STATUS_IS_STABLE, shape).verdict is Verdict.PASS
+    assert rule(findings_for(changes=2.0), PEER_STATUS_IS_STABLE, shape).verdict is LabVerdict.PASS
 
 
 @pytest.mark.violates("no_global_majority.PEER_STATUS_IS_STABLE")
 def test_flapping_peer_status_fails() -> None:
     outcome = rule(findings_for(changes=60.0), PEER_STATUS_IS_STABLE, RING)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert round(outcome.numbers["changes_per_node_and_minute"], 1) == 24.2
 
 
 def test_undetected_partition_makes_trial_invalid() -> None:
-    assert rule(findings_for(known=False), PEER_STATUS_IS_STABLE, RING).verdict is Verdict.INVALID
+    assert (
+        rule(findings_for(known=False), PEER_STATUS_IS_STABLE, RING).verdict is LabVerdict.INVALID
+    )
 
 
 def test_tables_list_reachable_nodes_per_coordinator() -> None:

@@ -3,8 +3,8 @@
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Outcome, StoredSibling, Trial
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import RequestOutcome, StoredSibling, Trial
 from chaos.experiments.catalogue.one_way import ALL, REPLIES, REQUESTS, OneWay, check_applied_once
 from chaos.experiments.runner.judging import MEASUREMENTS_MATCH_PREDICTIONS, judge_run
 from tests.unit.chaos.checkers.histories import INFO, HistoryBuilder, fault, marks
@@ -20,7 +20,7 @@ def trial(name: str, *, kept: bool = True, twice: bool = False, shown: bool = Fa
     history.write("before", at=(1.0, 1.1), key="a")
     history.write("acked", at=(11.0, 11.1), node="n2")
     lost = history.write("unheard of", at=(11.2, 12.1), node="n2", outcome=INFO)
-    history.write("refused", at=(11.3, 11.4), node="n1", outcome=Outcome.FAIL)
+    history.write("refused", at=(11.3, 11.4), node="n1", outcome=RequestOutcome.FAIL)
     if shown:
         history.read(lost, at=(13.0, 13.1))
     again = StoredSibling(text=lost.written or "")
@@ -58,16 +58,16 @@ def test_delivered_but_missing_write_violates_prediction() -> None:
         for r in judge_run(OneWay(), run).findings.rules
         if r.rule == MEASUREMENTS_MATCH_PREDICTIONS.name
     ]
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert (len(outcome.breaches), done_percent(OneWay().conclude(run))) == (1, 0)
 
 
 @pytest.mark.violates("one_way.NO_WRITE_IS_STORED_TWICE")
 def test_write_applied_twice_fails() -> None:
     outcome = check_applied_once(trial(REPLIES, twice=True))
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.evidence == (2,)
-    assert check_applied_once(trial(ALL)).verdict is Verdict.PASS
+    assert check_applied_once(trial(ALL)).verdict is LabVerdict.PASS
 
 
 def test_write_outcomes_are_tabulated_by_coordinator() -> None:

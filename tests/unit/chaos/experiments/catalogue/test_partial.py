@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.experiments.catalogue.partial import (
     EQUAL,
     MODES,
@@ -40,7 +40,7 @@ def findings_for(*, equal: bool = True, asked: str = "n1") -> Findings:
 
 def test_convergence_through_other_nodes_passes() -> None:
     findings = findings_for()
-    assert rule(findings, REPLICAS_CONVERGE_DURING_CUT).verdict is Verdict.PASS
+    assert rule(findings, REPLICAS_CONVERGE_DURING_CUT).verdict is LabVerdict.PASS
     assert observed(findings, "time_to_converge_s", "hints_delivered_meanwhile") == [(1.5, 10)]
 
 
@@ -48,10 +48,12 @@ def test_convergence_through_other_nodes_passes() -> None:
 def test_failure_to_converge_during_partition_fails() -> None:
     findings = findings_for(equal=False)
     outcome = rule(findings, REPLICAS_CONVERGE_DURING_CUT)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     late = [one.group for one in findings.measurements if one.measured is None]
     assert late == ["strict 3/2/2"]
 
 
 def test_trial_without_relayed_writes_is_invalid() -> None:
-    assert rule(findings_for(asked="n3"), REPLICAS_CONVERGE_DURING_CUT).verdict is Verdict.INVALID
+    assert (
+        rule(findings_for(asked="n3"), REPLICAS_CONVERGE_DURING_CUT).verdict is LabVerdict.INVALID
+    )

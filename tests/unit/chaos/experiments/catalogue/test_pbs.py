@@ -7,14 +7,14 @@ import numpy as np
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
+    KeyPlacement,
     Operation,
-    Outcome,
-    Placement,
     Recording,
+    RequestOutcome,
     Trial,
     TrialMetadata,
 )
@@ -38,7 +38,7 @@ DELAYED_S = 10.0
 BACK_S = 0.001
 
 PLACEMENTS = tuple(
-    Placement(
+    KeyPlacement(
         bucket="b",
         key=f"k{number}",
         primaries=tuple(NODES[(number + turn) % 5] for turn in range(3)),
@@ -133,7 +133,7 @@ class Network:
             intended_s=at_s,
             invoked_s=at_s,
             returned_s=at_s + took_s,
-            outcome=Outcome.OK,
+            outcome=RequestOutcome.OK,
             written=f"{written or len(self.operations)}" if action is Action.PUT else None,
             based_on=after[0] if after else None,
             shown=shown,
@@ -172,7 +172,7 @@ def test_staleness_matching_prediction_passes(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number)
     found = conclude(network)
-    assert rule(found, STALENESS_MATCHES_PREDICTION, "delayed").verdict is Verdict.PASS, rule(
+    assert rule(found, STALENESS_MATCHES_PREDICTION, "delayed").verdict is LabVerdict.PASS, rule(
         found, STALENESS_MATCHES_PREDICTION, "delayed"
     )
     one = found.staleness[0]
@@ -185,7 +185,7 @@ def test_reads_staler_than_predicted_fail(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number, shown=False)
     outcome = rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed")
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.breaches
     assert {(point.measured, point.reads) for point in conclude(network).staleness[0].points} == {
         (0, 50)
@@ -195,7 +195,9 @@ def test_reads_staler_than_predicted_fail(network: Network) -> None:
 def test_reads_fresher_than_predicted_fail(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number, shown=True)
-    assert rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed").verdict is Verdict.FAIL
+    assert (
+        rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed").verdict is LabVerdict.FAIL
+    )
 
 
 def test_too_few_reads_with_jitter_are_invalid() -> None:
@@ -204,7 +206,8 @@ def test_too_few_reads_with_jitter_are_invalid() -> None:
     for number in range(5, 10):
         network.look(ONE, number)
     assert (
-        rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed").verdict is Verdict.INVALID
+        rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed").verdict
+        is LabVerdict.INVALID
     )
 
 
@@ -213,7 +216,7 @@ def test_trial_without_link_measurements_is_invalid() -> None:
     for number in range(5, 55):
         network.look(ONE, number)
     outcome = rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed")
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert any("n1>n2" in reason for reason in outcome.unknown)
 
 

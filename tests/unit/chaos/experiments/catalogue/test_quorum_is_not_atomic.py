@@ -7,7 +7,7 @@ import pytest
 from chaos.checkers.findings import Findings
 from chaos.checkers.linearizability import history_check
 from chaos.checkers.linearizability.history_check import SearchGivenUp
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import Operation
 from chaos.experiments.catalogue.quorum_is_not_atomic import (
     ALL,
@@ -55,7 +55,7 @@ def test_read_inversion_is_detected_and_drawn() -> None:
     explained(history, "k1")
     went_back(history, "k2")
     found = conclude(history)
-    assert rule(found, NON_LINEARIZABLE_HISTORY_FOUND).verdict is Verdict.PASS
+    assert rule(found, NON_LINEARIZABLE_HISTORY_FOUND).verdict is LabVerdict.PASS
     assert (
         rule(found, NON_LINEARIZABLE_HISTORY_FOUND).checked,
         rule(found, NON_LINEARIZABLE_HISTORY_FOUND).numbers,
@@ -71,7 +71,7 @@ def test_trial_without_linearizability_violation_is_invalid() -> None:
     history = make_history()
     explained(history, "k1")
     found = conclude(history)
-    assert rule(found, NON_LINEARIZABLE_HISTORY_FOUND).verdict is Verdict.INVALID
+    assert rule(found, NON_LINEARIZABLE_HISTORY_FOUND).verdict is LabVerdict.INVALID
     assert not found.lanes
 
 
@@ -79,7 +79,7 @@ def test_read_inversion_before_delay_is_injected_is_ignored() -> None:
     history = make_history()
     explained(history, "k1")
     went_back(history, "k2", begun_s=0.5)
-    assert rule(conclude(history), NON_LINEARIZABLE_HISTORY_FOUND).verdict is Verdict.INVALID
+    assert rule(conclude(history), NON_LINEARIZABLE_HISTORY_FOUND).verdict is LabVerdict.INVALID
 
 
 def test_stale_single_replica_read_is_counted() -> None:
@@ -121,9 +121,9 @@ def test_abandoned_linearizability_check_makes_trial_invalid(
 
     history = make_history()
     went_back(history, "k1")
-    assert rule(conclude(history), EVERY_KEY_WAS_CHECKED).verdict is Verdict.PASS
+    assert rule(conclude(history), EVERY_KEY_WAS_CHECKED).verdict is LabVerdict.PASS
     monkeypatch.setattr(history_check, "check_each_key_linearizable", give_up)
-    assert rule(conclude(history), EVERY_KEY_WAS_CHECKED).verdict is Verdict.INVALID
+    assert rule(conclude(history), EVERY_KEY_WAS_CHECKED).verdict is LabVerdict.INVALID
 
 
 def test_stale_quorum_read_is_not_blamed_on_a_single_acknowledgement() -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.experiments.catalogue.siblings_or_clocks import (
     LWW_LOSES_ADDITIONS,
@@ -57,8 +57,8 @@ def test_variants_use_distinct_keys() -> None:
 
 def test_lww_loses_additions_and_siblings_do_not() -> None:
     findings = findings_for(torn())
-    assert rule(findings, NO_ADDITION_IS_LOST).verdict is Verdict.PASS
-    assert rule(findings, LWW_LOSES_ADDITIONS).verdict is Verdict.PASS
+    assert rule(findings, NO_ADDITION_IS_LOST).verdict is LabVerdict.PASS
+    assert rule(findings, LWW_LOSES_ADDITIONS).verdict is LabVerdict.PASS
     assert [figure.measured for figure in findings.measurements] == [
         25.0,
         25.0,
@@ -72,7 +72,7 @@ def test_lww_loses_additions_and_siblings_do_not() -> None:
 
 def test_addition_lost_with_siblings_fails() -> None:
     outcome = rule(findings_for(torn(loses=Conflicts.SIBLINGS)), NO_ADDITION_IS_LOST)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert len(outcome.breaches) == 2
     assert outcome.evidence
 
@@ -80,7 +80,7 @@ def test_addition_lost_with_siblings_fails() -> None:
 @pytest.mark.violates("siblings_or_clocks.LWW_LOSES_ADDITIONS")
 def test_lww_without_losses_fails() -> None:
     outcome = rule(findings_for(torn(without=LOCKED)), LWW_LOSES_ADDITIONS)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.numbers[f"{LOCKED.quorum}, lost_percent"] == 0
 
 
@@ -89,8 +89,8 @@ def test_trial_is_invalid_unless_both_sides_of_partition_add_elements() -> None:
     for variant in VARIANTS:
         sets.ends(kept(variant), sets.adds(kept(variant), "c1", 11, "1"))
     findings = findings_for(sets)
-    assert rule(findings, NO_ADDITION_IS_LOST).verdict is Verdict.INVALID
-    assert rule(findings, LWW_LOSES_ADDITIONS).verdict is Verdict.INVALID
+    assert rule(findings, NO_ADDITION_IS_LOST).verdict is LabVerdict.INVALID
+    assert rule(findings, LWW_LOSES_ADDITIONS).verdict is LabVerdict.INVALID
     assert all(" B " in reason for reason in rule(findings, NO_ADDITION_IS_LOST).unknown)
 
 

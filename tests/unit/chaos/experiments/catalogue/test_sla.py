@@ -6,7 +6,7 @@ from dataclasses import fields, replace
 import msgspec
 import pytest
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import LATE, Action, Recording, RunMetadata, StoredSibling
 from chaos.checkers.rules.latency_guarantee import Exclusion, LatencyGuarantee
@@ -60,13 +60,13 @@ def test_each_bucket_has_its_own_verdict(slow, fast):
     )
     head = msgspec.structs.replace(trial.head, modes=(SLOPPY, WITHOUT_SIBLINGS))
     findings = measure_sla([msgspec.structs.replace(trial, head=head, operations=operations)])
-    assert rule(findings, RULES[slow], HEDGED).verdict is Verdict.FAIL
-    assert rule(findings, RULES[fast], HEDGED).verdict is Verdict.PASS
+    assert rule(findings, RULES[slow], HEDGED).verdict is LabVerdict.FAIL
+    assert rule(findings, RULES[fast], HEDGED).verdict is LabVerdict.PASS
 
 
 def test_no_rule_passes_without_requests():
     findings = measure_sla([Cut(mode=SLOPPY).trial(HEDGED)])
-    assert [one.verdict for one in findings.rules] == [Verdict.INVALID] * 3
+    assert [one.verdict for one in findings.rules] == [LabVerdict.INVALID] * 3
 
 
 def test_default_trial_measures_the_whole_grace_period_with_default_timing():
@@ -81,8 +81,8 @@ def test_default_trial_measures_the_whole_grace_period_with_default_timing():
 @pytest.mark.parametrize("outcome", [{"answered": False}, {"took_s": 0.31}])
 @pytest.mark.parametrize("sent_s", [5, 10.1, 21])
 def test_sla_allows_one_slow_or_failed_request_per_thousand(sent_s, outcome):
-    assert verdict_of(make_trial(Action.PUT, [sent_s], **outcome)) is Verdict.PASS
-    assert verdict_of(make_trial(Action.PUT, [sent_s] * 2, **outcome)) is Verdict.FAIL
+    assert verdict_of(make_trial(Action.PUT, [sent_s], **outcome)) is LabVerdict.PASS
+    assert verdict_of(make_trial(Action.PUT, [sent_s] * 2, **outcome)) is LabVerdict.FAIL
 
 
 REMOTE = ("n3", "n4", "n5")
@@ -127,7 +127,7 @@ def test_exclusions_follow_from_faults_and_placement(recorded, primaries, action
     slow = trial_with_fault(recorded, primaries, action, sent_s, took_s=1)
     for trial in (fast, slow):
         assert LatencyGuarantee(trial).find_exclusion(trial.operations[0]) is expected
-    assert verdict_of(slow) is (Verdict.PASS if expected else Verdict.FAIL)
+    assert verdict_of(slow) is (LabVerdict.PASS if expected else LabVerdict.FAIL)
 
 
 def test_excluded_request_is_measured_and_listed_with_its_reason():
@@ -148,16 +148,20 @@ def test_each_miss_is_described_with_its_primaries_and_fault():
 @pytest.mark.parametrize(
     ("change", "expected"),
     [
-        ({}, Verdict.PASS),
-        pytest.param({"mode": SLOPPY}, Verdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA")),
-        ({"side": "A"}, Verdict.FAIL),
-        ({"at_s": [5] * 2}, Verdict.FAIL),
-        ({"at_s": [9.5] * 2}, Verdict.FAIL),
-        ({"at_s": [21] * 2}, Verdict.FAIL),
+        ({}, LabVerdict.PASS),
         pytest.param(
-            {"took_s": 1.31}, Verdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA_AFTER_GRACE")
+            {"mode": SLOPPY}, LabVerdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA")
         ),
-        ({"answered": False}, Verdict.FAIL),
+        ({"side": "A"}, LabVerdict.FAIL),
+        ({"at_s": [5] * 2}, LabVerdict.FAIL),
+        ({"at_s": [9.5] * 2}, LabVerdict.FAIL),
+        ({"at_s": [21] * 2}, LabVerdict.FAIL),
+        pytest.param(
+            {"took_s": 1.31},
+            LabVerdict.FAIL,
+            marks=pytest.mark.violates("sla.MEETS_SLA_AFTER_GRACE"),
+        ),
+        ({"answered": False}, LabVerdict.FAIL),
     ],
 )
 def test_only_cut_off_requests_that_could_lose_data_get_the_grace_period(change, expected):
@@ -170,8 +174,8 @@ def test_only_cut_off_requests_that_could_lose_data_get_the_grace_period(change,
 @pytest.mark.parametrize(
     ("read_s", "expected"),
     [
-        pytest.param(5, Verdict.FAIL, marks=pytest.mark.violates("sla.READS_ARE_CURRENT")),
-        (15, Verdict.PASS),
+        pytest.param(5, LabVerdict.FAIL, marks=pytest.mark.violates("sla.READS_ARE_CURRENT")),
+        (15, LabVerdict.PASS),
     ],
 )
 def test_stale_read_is_reported_and_fails_the_run_only_before_the_partition(read_s, expected):
@@ -196,7 +200,7 @@ def test_stale_read_is_reported_and_fails_the_run_only_before_the_partition(read
 def test_sla_miss_is_invalid_on_a_busy_machine():
     trial = make_trial(Action.GET, [11, 11], took_s=0.4)
     head = msgspec.structs.replace(trial.head, figures={LATE: 0.2})
-    assert verdict_of(msgspec.structs.replace(trial, head=head)) is Verdict.INVALID
+    assert verdict_of(msgspec.structs.replace(trial, head=head)) is LabVerdict.INVALID
 
 
 def test_invalid_result_starts_with_its_cause_and_tabulates_the_first_misses():

@@ -5,8 +5,8 @@ from itertools import product
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Action, Placement
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import Action, KeyPlacement
 from chaos.experiments.catalogue.slow_replica import (
     ALL,
     FULL_QUORUM_WAITS,
@@ -54,7 +54,9 @@ def findings_for(
         "marks": marks(warm=0.5, healed=12.0, quiet=14.0),
         "placements": (
             placed("near"),
-            Placement(bucket="b", key="far", primaries=("n1", "n2", "n4"), stand_ins=("n3", "n5")),
+            KeyPlacement(
+                bucket="b", key="far", primaries=("n1", "n2", "n4"), stand_ins=("n3", "n5")
+            ),
         ),
     }
     history.samples = [
@@ -66,20 +68,20 @@ def findings_for(
 
 def test_only_requests_needing_all_replicas_are_delayed() -> None:
     findings = findings_for()
-    assert [outcome.verdict for outcome in findings.rules] == [Verdict.PASS] * 3
+    assert [outcome.verdict for outcome in findings.rules] == [LabVerdict.PASS] * 3
     assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
 @pytest.mark.violates("slow_replica.FULL_QUORUM_WAITS")
 def test_full_quorum_response_faster_than_delay_fails() -> None:
     outcome = rule(findings_for(all_ms=60), FULL_QUORUM_WAITS)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.evidence
 
 
 @pytest.mark.violates("slow_replica.SMALLER_QUORUM_DOES_NOT_WAIT")
 def test_waiting_for_extra_replica_fails() -> None:
-    assert rule(findings_for(two_ms=220), SMALLER_QUORUM_DOES_NOT_WAIT).verdict is Verdict.FAIL
+    assert rule(findings_for(two_ms=220), SMALLER_QUORUM_DOES_NOT_WAIT).verdict is LabVerdict.FAIL
 
 
 def test_excessive_wait_violates_prediction() -> None:
@@ -88,22 +90,22 @@ def test_excessive_wait_violates_prediction() -> None:
 
 def test_general_slowdown_is_not_attributed_to_slow_replica() -> None:
     findings = findings_for(two_ms=141, usual_ms=140, all_ms=375)
-    assert rule(findings, SMALLER_QUORUM_DOES_NOT_WAIT).verdict is Verdict.PASS
+    assert rule(findings, SMALLER_QUORUM_DOES_NOT_WAIT).verdict is LabVerdict.PASS
     assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
 def test_overloaded_machine_makes_trial_invalid() -> None:
     outcome = rule(findings_for(two_ms=700, usual_ms=690, all_ms=900), SMALLER_QUORUM_DOES_NOT_WAIT)
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert is_unknown_for(outcome, "690")
 
 
 @pytest.mark.violates("slow_replica.SLOW_NODE_IS_NOT_SUSPECTED")
 def test_slow_node_marked_down_fails() -> None:
-    assert rule(findings_for(up=4), SLOW_NODE_IS_NOT_SUSPECTED).verdict is Verdict.FAIL
+    assert rule(findings_for(up=4), SLOW_NODE_IS_NOT_SUSPECTED).verdict is LabVerdict.FAIL
 
 
 def test_hints_for_slow_node_fail() -> None:
     outcome = rule(findings_for(hints=20), SLOW_NODE_IS_NOT_SUSPECTED)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert outcome.numbers["hints_stored"] == 20

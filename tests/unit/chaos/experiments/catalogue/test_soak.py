@@ -2,8 +2,8 @@
 
 import pytest
 
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Outcome, Trial
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import RequestOutcome, Trial
 from chaos.experiments.catalogue.index import find_experiments
 from chaos.experiments.catalogue.soak import AVAILABLE_AFTER_HEALING, Soak, check_recovery
 from chaos.experiments.catalogue.soak_plan import ROUND_S
@@ -23,30 +23,32 @@ def trial(*, answered: int, refused: int, healed_s: float = 24.0) -> Trial:
     for number in range(answered):
         history.read(at=(28.0 + number / 1000, 28.1 + number / 1000))
     for number in range(refused):
-        history.read(at=(29.0 + number / 1000, 29.1 + number / 1000), outcome=Outcome.INFO)
+        history.read(at=(29.0 + number / 1000, 29.1 + number / 1000), outcome=RequestOutcome.INFO)
     return history.trial()
 
 
 def test_recovered_cluster_passes() -> None:
     outcome = check_recovery(trial(answered=98, refused=2))
-    assert (outcome.rule, outcome.verdict) == (AVAILABLE_AFTER_HEALING.name, Verdict.PASS)
+    assert (outcome.rule, outcome.verdict) == (AVAILABLE_AFTER_HEALING.name, LabVerdict.PASS)
     assert (outcome.checked, outcome.numbers["answered_percent"]) == (100, 98)
 
 
 @pytest.mark.violates("soak.AVAILABLE_AFTER_HEALING")
 def test_unrecovered_cluster_fails_with_evidence() -> None:
     outcome = check_recovery(trial(answered=90, refused=10))
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert (len(outcome.breaches), outcome.checked) == (10, 100)
     assert outcome.evidence[0] == 90
 
 
 def test_requests_during_faults_do_not_count_as_recovery() -> None:
-    assert check_recovery(trial(answered=90, refused=10, healed_s=29.5)).verdict is Verdict.INVALID
+    assert (
+        check_recovery(trial(answered=90, refused=10, healed_s=29.5)).verdict is LabVerdict.INVALID
+    )
 
 
 def test_trial_without_requests_is_invalid() -> None:
-    assert check_recovery(trial(answered=0, refused=0)).verdict is Verdict.INVALID
+    assert check_recovery(trial(answered=0, refused=0)).verdict is LabVerdict.INVALID
 
 
 def test_findings_summarize_faults_and_requests() -> None:

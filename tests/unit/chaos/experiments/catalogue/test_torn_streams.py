@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Operation, Outcome
+from chaos.checkers.outcomes import LabVerdict
+from chaos.checkers.recordings.recording import Operation, RequestOutcome
 from chaos.experiments.catalogue.torn_streams import (
     AFTERWARDS,
     BEFORE,
@@ -32,7 +32,7 @@ def findings_for(
     *,
     error: str = "the connection ended",
     status: int | None = None,
-    after: Outcome = OK,
+    after: RequestOutcome = OK,
     peers: float = 4.0,
     files: float | None = 20.0,
 ) -> Findings:
@@ -61,7 +61,7 @@ def _explained(operation: Operation) -> Operation:
 
 
 def test_completed_requests_and_restored_connections_pass() -> None:
-    assert {outcome.verdict for outcome in findings_for().rules} == {Verdict.PASS}
+    assert {outcome.verdict for outcome in findings_for().rules} == {LabVerdict.PASS}
 
 
 @pytest.mark.parametrize(
@@ -70,24 +70,24 @@ def test_completed_requests_and_restored_connections_pass() -> None:
 @pytest.mark.violates("torn_streams.ERRORS_ARE_EXPLAINED")
 def test_unclassified_request_error_fails(error: str, status: int | None) -> None:
     outcome = rule(findings_for(error=error, status=status), ERRORS_ARE_EXPLAINED)
-    assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (0,))
+    assert (outcome.verdict, outcome.evidence) == (LabVerdict.FAIL, (0,))
 
 
 @pytest.mark.violates("torn_streams.NODES_RECONNECT")
 def test_request_errors_after_healing_fail() -> None:
     outcome = rule(findings_for(after=FAIL), NODES_RECONNECT)
-    assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (2,))
+    assert (outcome.verdict, outcome.evidence) == (LabVerdict.FAIL, (2,))
 
 
 def test_peer_not_reconnected_fails() -> None:
     outcome = rule(findings_for(peers=3.0), NODES_RECONNECT)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert [one.node for one in outcome.breaches] == ["n2"]
 
 
 @pytest.mark.violates("torn_streams.BROKEN_CONNECTIONS_ARE_CLOSED")
 def test_leaked_file_descriptors_fail() -> None:
-    assert rule(findings_for(files=45.0), BROKEN_CONNECTIONS_ARE_CLOSED).verdict is Verdict.FAIL
+    assert rule(findings_for(files=45.0), BROKEN_CONNECTIONS_ARE_CLOSED).verdict is LabVerdict.FAIL
 
 
 def test_descriptor_rule_is_skipped_without_metric() -> None:

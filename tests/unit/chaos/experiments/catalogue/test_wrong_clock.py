@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.findings import Findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.experiments.catalogue.wrong_clock import (
     FAR,
     LAST,
@@ -72,7 +72,7 @@ def test_write_with_slow_clock_loses_only_to_writes_its_node_has_not_seen() -> N
     turns(sets, FAR, NEAR, key="k2", last_stays=True)
     turns(sets, SLOW, FAR, key="k3", last_stays=True)
     findings = findings_for(sets)
-    assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
+    assert all(outcome.verdict is LabVerdict.PASS for outcome in findings.rules)
     assert all(as_predicted(sets).values())
     assert observed(findings, "stayed", "keys")[:2] == [(1, 1), (0, 1)]
     assert observed(findings, "lost", "added") == [(0, 3)]
@@ -96,20 +96,22 @@ def test_losing_to_a_value_the_coordinator_already_saw_is_violation() -> None:
     sets = make_sets()
     connected(sets, last_stays=False)
     outcome = rule(findings_for(sets), SLOW_CLOCK_WRITE_SUPERSEDES)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert len(outcome.evidence) == 2
 
 
 def test_trial_without_overwrite_through_skewed_node_is_invalid() -> None:
-    assert rule(findings_for(make_sets()), SLOW_CLOCK_WRITE_SUPERSEDES).verdict is Verdict.INVALID
+    assert (
+        rule(findings_for(make_sets()), SLOW_CLOCK_WRITE_SUPERSEDES).verdict is LabVerdict.INVALID
+    )
 
 
 def test_addition_lost_with_siblings_fails() -> None:
     sets = make_sets()
-    assert rule(findings_for(sets), NO_ADDITION_IS_LOST).verdict is Verdict.PASS
+    assert rule(findings_for(sets), NO_ADDITION_IS_LOST).verdict is LabVerdict.PASS
     sets.states.clear()
     sets.ends(SET, sets.operations[-1])
-    assert rule(findings_for(sets), NO_ADDITION_IS_LOST).verdict is Verdict.FAIL
+    assert rule(findings_for(sets), NO_ADDITION_IS_LOST).verdict is LabVerdict.FAIL
 
 
 @pytest.mark.violates("wrong_clock.SKEWED_NODE_IS_NOT_SUSPECTED")
@@ -117,16 +119,16 @@ def test_node_suspected_for_clock_skew_fails() -> None:
     sets = make_sets()
     sets.samples = (*WELL, looked(6.0, n4={"up": 4.0}))
     outcome = rule(findings_for(sets), SKEWED_NODE_IS_NOT_SUSPECTED)
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert [one.node for one in outcome.breaches] == ["n4"]
 
 
 def test_suspicion_during_restart_or_cut_is_allowed() -> None:
     sets = make_sets()
     sets.samples = (looked(1.5, n4={"up": 4.0}), *WELL, looked(12.0, n4={"up": 3.0}))
-    assert rule(findings_for(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is Verdict.PASS
+    assert rule(findings_for(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is LabVerdict.PASS
     sets.samples = ()
-    assert rule(findings_for(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is Verdict.INVALID
+    assert rule(findings_for(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is LabVerdict.INVALID
 
 
 def test_write_lost_to_earlier_write_has_request_diagram() -> None:

@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from chaos.checkers.findings import Availability, Proportion
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import LabVerdict, RuleOutcome
 from chaos.checkers.predictions.availability import reachability_with_cuts
 from chaos.checkers.recordings.modes import CONSISTENT, ConsistencyMode
-from chaos.checkers.recordings.recording import OVERFULL, Action, Outcome, Trial
+from chaos.checkers.recordings.recording import OVERFULL, Action, RequestOutcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S
 from chaos.experiments.measurements.availability import (
     check_all_sides_had_requests,
@@ -121,7 +121,7 @@ def test_latency_quantile_uses_only_successful_requests(share: float, ms: float)
     history = HistoryBuilder()
     for tenth in range(1, 11):
         history.read(at=(1.0, 1.0 + tenth / 100))
-    history.read(at=(1.0, 99.0), outcome=Outcome.INFO)
+    history.read(at=(1.0, 99.0), outcome=RequestOutcome.INFO)
     assert latency_quantile_ms(history.operations, share) == pytest.approx(ms)
 
 
@@ -141,7 +141,7 @@ def on_both_sides() -> Cut:
 
 def test_requests_on_every_side_pass() -> None:
     outcome = everywhere(on_both_sides().trial())
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is LabVerdict.PASS
     assert outcome.checked == 2
     assert outcome.numbers == {"fewest_requests": 7}
 
@@ -152,21 +152,21 @@ def test_side_without_requests_during_fault_is_invalid() -> None:
     cut.asks("A", PUT, [9.0, *KNOWN])
     cut.asks("B", PUT, [9.0])
     outcome = everywhere(cut.trial())
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert is_unknown_for(outcome, "write", "strict 3/2/2", "B")
 
 
 def test_undetected_fault_makes_trial_invalid() -> None:
     trial = on_both_sides().trial()
     head = msgspec.structs.replace(trial.head, marks=())
-    assert everywhere(msgspec.structs.replace(trial, head=head)).verdict is Verdict.INVALID
+    assert everywhere(msgspec.structs.replace(trial, head=head)).verdict is LabVerdict.INVALID
 
 
 def test_missing_placements_are_invalid() -> None:
     trial = on_both_sides().trial()
     head = msgspec.structs.replace(trial.head, placements=())
     outcome = everywhere(msgspec.structs.replace(trial, head=head))
-    assert outcome.verdict is Verdict.INVALID
+    assert outcome.verdict is LabVerdict.INVALID
     assert is_unknown_for(outcome, "2")
 
 
@@ -188,4 +188,4 @@ def test_chart_and_table_count_the_same_requests_in_every_mode() -> None:
     table = {row.mode: row.during.failed for row in measure_impact(trial)}
     assert chart == table
     assert chart == {STRICT.name: Proportion(10, 10), CONSISTENT.name: Proportion(0, 10)}
-    assert [outcome.verdict for outcome in findings.rules] == [Verdict.PASS]
+    assert [outcome.verdict for outcome in findings.rules] == [LabVerdict.PASS]

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.checkers.findings import collect_findings
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.recording import RecoveryOutcome
 from chaos.checkers.recordings.windows import steady_fault_window
 from chaos.experiments.file_format import Limits, Quorum
@@ -49,13 +49,13 @@ def findings_for(limits, baseline=None):
 @pytest.mark.violates("costs._check_expectation")
 def test_violated_expectation_has_example(limit, percent, example):
     [outcome] = findings_for(Limits(**{limit: percent})).rules
-    assert outcome.verdict is Verdict.FAIL
+    assert outcome.verdict is LabVerdict.FAIL
     assert [breach.operations for breach in outcome.breaches] == [example]
 
 
 def test_costs_within_limits_are_not_violations():
     outcomes = findings_for(Limits(refused_max=50, stale_max=50, lost_min=10, lost_max=50)).rules
-    assert [(one.verdict, one.breaches) for one in outcomes] == [(Verdict.PASS, ())] * 3
+    assert [(one.verdict, one.breaches) for one in outcomes] == [(LabVerdict.PASS, ())] * 3
 
 
 def verdict_for(limits, trial):
@@ -67,12 +67,14 @@ def verdict_for(limits, trial):
     ("limits", "verdict"),
     [
         pytest.param(
-            Limits(siblings_max=2), Verdict.FAIL, marks=pytest.mark.violates("costs._check_amount")
+            Limits(siblings_max=2),
+            LabVerdict.FAIL,
+            marks=pytest.mark.violates("costs._check_amount"),
         ),
-        (Limits(siblings_max=3), Verdict.PASS),
-        (Limits(siblings_min=4), Verdict.FAIL),
-        (Limits(conflicts_max=40), Verdict.FAIL),
-        (Limits(conflicts_max=50), Verdict.PASS),
+        (Limits(siblings_max=3), LabVerdict.PASS),
+        (Limits(siblings_min=4), LabVerdict.FAIL),
+        (Limits(conflicts_max=40), LabVerdict.FAIL),
+        (Limits(conflicts_max=50), LabVerdict.PASS),
     ],
 )
 def test_conflicts_can_be_limited_even_if_no_client_read_them_all(limits, verdict):
@@ -87,11 +89,11 @@ def test_conflicts_can_be_limited_even_if_no_client_read_them_all(limits, verdic
 @pytest.mark.parametrize(
     ("limits", "verdict"),
     [
-        (Limits(median_ms_max=25), Verdict.PASS),
-        (Limits(median_ms_max=15), Verdict.FAIL),
-        (Limits(median_ms_min=25), Verdict.FAIL),
-        (Limits(p99_ms_max=250), Verdict.FAIL),
-        (Limits(p99_ms_min=250, p99_ms_max=350), Verdict.PASS),
+        (Limits(median_ms_max=25), LabVerdict.PASS),
+        (Limits(median_ms_max=15), LabVerdict.FAIL),
+        (Limits(median_ms_min=25), LabVerdict.FAIL),
+        (Limits(p99_ms_max=250), LabVerdict.FAIL),
+        (Limits(p99_ms_min=250, p99_ms_max=350), LabVerdict.PASS),
     ],
 )
 def test_latency_limit_applies_to_the_slower_of_reads_and_writes_during_the_fault(limits, verdict):
@@ -106,17 +108,17 @@ def test_latency_limit_applies_to_the_slower_of_reads_and_writes_during_the_faul
 def test_latency_limit_is_not_met_by_failed_requests():
     history = HistoryBuilder(head={"faults": (fault("cut", 0.5, 5.0, "n1->n3"),)})
     history.write("failed", outcome=FAIL)
-    assert verdict_for(Limits(p99_ms_max=1000), history.trial()) is Verdict.INVALID
+    assert verdict_for(Limits(p99_ms_max=1000), history.trial()) is LabVerdict.INVALID
 
 
 @pytest.mark.parametrize(
     ("outcome", "seconds", "verdict"),
     [
-        (RecoveryOutcome.CONVERGED, 1, Verdict.PASS),
-        (RecoveryOutcome.CONVERGED, 3, Verdict.FAIL),
-        (RecoveryOutcome.NOT_CONVERGED, 1, Verdict.FAIL),
-        (RecoveryOutcome.INTERRUPTED, 1, Verdict.INVALID),
-        (RecoveryOutcome.INTERRUPTED, 3, Verdict.FAIL),
+        (RecoveryOutcome.CONVERGED, 1, LabVerdict.PASS),
+        (RecoveryOutcome.CONVERGED, 3, LabVerdict.FAIL),
+        (RecoveryOutcome.NOT_CONVERGED, 1, LabVerdict.FAIL),
+        (RecoveryOutcome.INTERRUPTED, 1, LabVerdict.INVALID),
+        (RecoveryOutcome.INTERRUPTED, 3, LabVerdict.FAIL),
     ],
 )
 def test_time_limit_is_met_only_by_replicas_that_converged(outcome, seconds, verdict):
@@ -132,7 +134,9 @@ def test_time_limit_is_met_only_by_replicas_that_converged(outcome, seconds, ver
 def test_limit_that_was_not_measured_does_not_pass(limit):
     history = HistoryBuilder(head={"faults": (fault("cut", 0.5, 5.0, "n1->n3"),)})
     history.write("unverified")
-    assert verdict_for(Limits(**{limit: 1}), replace(history.trial(), final=())) is Verdict.INVALID
+    assert (
+        verdict_for(Limits(**{limit: 1}), replace(history.trial(), final=())) is LabVerdict.INVALID
+    )
 
 
 def test_costs_are_reported_next_to_baseline():
@@ -159,7 +163,7 @@ def test_stale_reads_after_fault_are_reported_without_changing_verdict():
     history.read(old, at=(6, 6.1))
     quorums = [replace(QUORUM, expect=Limits(stale_max=1))]
     found = collect_findings(measure_costs(history.trial(), quorums, None))
-    assert [one.verdict for one in found.rules] == [Verdict.PASS]
+    assert [one.verdict for one in found.rules] == [LabVerdict.PASS]
     [prominent] = [one for one in found.observations if not one.is_detail]
     assert prominent.values["after_fault_stale_percent"] == 100
 
@@ -178,7 +182,7 @@ def test_request_that_outlasts_the_fault_does_not_hide_a_later_violation():
     quorums = [replace(QUORUM, expect=Limits(stale_max=0))]
     findings = measure_costs(trial_with_stale_read_after_slow_request(), quorums, None)
     [outcome] = collect_findings(findings).rules
-    assert (outcome.verdict, outcome.checked, len(outcome.breaches)) == (Verdict.FAIL, 3, 1)
+    assert (outcome.verdict, outcome.checked, len(outcome.breaches)) == (LabVerdict.FAIL, 3, 1)
 
 
 def test_request_that_outlasts_the_fault_does_not_shorten_the_predicted_period():
@@ -190,12 +194,12 @@ def test_upper_bound_on_the_time_decides_no_limit_below_it(limits):
     trial = trial_with_every_cost()
     recovery = make_recovery(QUORUM.mode, RecoveryOutcome.CONVERGED, seconds=3)
     head = replace(trial.head, recoveries=(replace(recovery, behind_s=recovery.healed_s),))
-    assert verdict_for(limits, replace(trial, head=head)) is Verdict.INVALID
+    assert verdict_for(limits, replace(trial, head=head)) is LabVerdict.INVALID
 
 
 @pytest.mark.parametrize(
     ("stale_at_s", "fresh_at_s", "verdict", "counts"),
-    [(5, 1.5, Verdict.FAIL, ("1/1", "1/2")), (1.5, 5, Verdict.PASS, ("0/1", "1/2"))],
+    [(5, 1.5, LabVerdict.FAIL, ("1/1", "1/2")), (1.5, 5, LabVerdict.PASS, ("0/1", "1/2"))],
 )
 def test_report_explains_a_verdict_that_the_whole_fault_would_reverse(
     stale_at_s, fresh_at_s, verdict, counts
@@ -205,7 +209,7 @@ def test_report_explains_a_verdict_that_the_whole_fault_would_reverse(
     history.ends(new := history.write("new", at=(0.1, 0.2)))
     history.read(new, at=(fresh_at_s, fresh_at_s + 0.1))
     history.read(at=(stale_at_s, stale_at_s + 0.1))
-    limits = Limits(stale_max=60 if verdict is Verdict.FAIL else 40)
+    limits = Limits(stale_max=60 if verdict is LabVerdict.FAIL else 40)
     found = collect_findings(measure_costs(history.trial(), [replace(QUORUM, expect=limits)], None))
     assert [one.verdict for one in found.rules] == [verdict]
     assert len([one for one in found.observations if not one.is_detail]) == 1

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.outcomes import Verdict
+from chaos.checkers.outcomes import LabVerdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, ReplicaState, TimeBounds
 from chaos.experiments.measurements.moves import (
@@ -43,7 +43,7 @@ def test_requests_are_counted_by_phase():
         100,
     ]
     assert findings.measurements[0].measured == 12.0
-    assert findings.rules[0].verdict is Verdict.PASS
+    assert findings.rules[0].verdict is LabVerdict.PASS
 
 
 def test_phase_before_fault_ends_when_injection_begins():
@@ -84,15 +84,15 @@ def test_rebalance_may_span_whole_fault():
 @pytest.mark.parametrize("flaw", [{"has_moved": False}, {"digest": None}])
 @pytest.mark.violates("moves.REBALANCING_COMPLETES")
 def test_rebalance_fails_if_unfinished_or_new_node_is_empty(flaw):
-    assert check_rebalancing_ended([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
+    assert check_rebalancing_ended([trial(**flaw)]).rules[0].verdict is LabVerdict.FAIL
 
 
 @pytest.mark.parametrize(
     ("at_s", "verdict"),
     [
-        (12.0, Verdict.PASS),
+        (12.0, LabVerdict.PASS),
         pytest.param(
-            14.0, Verdict.FAIL, marks=pytest.mark.violates("moves.EVERY_REQUEST_SUCCEEDS")
+            14.0, LabVerdict.FAIL, marks=pytest.mark.violates("moves.EVERY_REQUEST_SUCCEEDS")
         ),
     ],
 )
@@ -100,7 +100,7 @@ def test_failed_requests_count_only_after_rebalance_starts(at_s, verdict):
     assert check_all_answered([trial(fails_at_s=at_s)]).rules[0].verdict is verdict
 
 
-@pytest.mark.parametrize(("at_s", "verdict"), [(9.0, Verdict.PASS), (11.0, Verdict.FAIL)])
+@pytest.mark.parametrize(("at_s", "verdict"), [(9.0, LabVerdict.PASS), (11.0, LabVerdict.FAIL)])
 def test_failed_requests_count_from_fault_start_if_there_is_no_rebalance(at_s, verdict):
     made = trial(fails_at_s=at_s)
     made = replace(made, head=replace(made.head, marks=marks(broken=10.0)))

@@ -13,8 +13,8 @@ from chaos.checkers.findings import (
     Unknown,
     make_observation,
 )
-from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, verdict_of_run
-from chaos.checkers.recordings.recording import LATE, OVERFULL, Outcome, Recording, Trial
+from chaos.checkers.outcomes import LabVerdict, Rule, RuleOutcome, verdict_of_run
+from chaos.checkers.recordings.recording import LATE, OVERFULL, Recording, RequestOutcome, Trial
 from chaos.checkers.rules import health, lost_writes
 from chaos.checkers.support.arrivals import LATE_S_MAX
 from chaos.experiments.catalogue import cart
@@ -44,7 +44,7 @@ from tests.unit.chaos.checkers.histories import (
 from tests.unit.chaos.experiments.findings import observed
 from tests.unit.chaos.experiments.recordings import named, recording
 
-PASS, FAIL, INVALID = Verdict.PASS, Verdict.FAIL, Verdict.INVALID
+PASS, FAIL, INVALID = LabVerdict.PASS, LabVerdict.FAIL, LabVerdict.INVALID
 
 
 class Concluding(Experiment):
@@ -108,7 +108,7 @@ def of_rule(judgement: RunJudgement, rule: Rule) -> RuleOutcome:
     return outcome
 
 
-def own(verdict: Verdict, *, trial="", is_safety=False) -> RuleOutcome:
+def own(verdict: LabVerdict, *, trial="", is_safety=False) -> RuleOutcome:
     return RuleOutcome(rule="of its own", verdict=verdict, trial=trial, is_safety=is_safety)
 
 
@@ -181,7 +181,7 @@ def test_trial_without_faults_is_invalid_unless_declared_fault_free() -> None:
 
 def test_trial_without_acknowledged_writes_is_invalid() -> None:
     history = HistoryBuilder(head={"probes": (probe("leak test"),)})
-    history.ends(history.write("x", outcome=Outcome.INFO))
+    history.ends(history.write("x", outcome=RequestOutcome.INFO))
     judgement = judged(history.trial(), rules=[own(PASS)])
     assert judgement.verdict is INVALID
     tried = of_rule(judgement, TRIAL_HAD_FAULTS_AND_WRITES)
@@ -318,7 +318,7 @@ def test_headline_of_an_aborted_trial_names_the_failed_step() -> None:
 def test_unsent_requests_make_run_invalid() -> None:
     history = HistoryBuilder()
     history.write("x")
-    history.read(outcome=Outcome.FAIL)
+    history.read(outcome=RequestOutcome.FAIL)
     history.operations[-1] = msgspec.structs.replace(history.operations[-1], error=OVERFULL)
     outcome = check_load_was_sent(history.trial())
     assert (outcome.rule, outcome.verdict) == (PLANNED_LOAD_WAS_SENT.name, INVALID)
@@ -337,7 +337,7 @@ def test_lagging_load_generator_makes_run_invalid() -> None:
 
 @pytest.mark.parametrize(("settings", "verdict"), [({}, FAIL), ({"hinted_handoff": False}, PASS)])
 def test_expired_hints_pass_only_with_handoff_disabled(
-    settings: dict[str, object], verdict: Verdict
+    settings: dict[str, object], verdict: LabVerdict
 ) -> None:
     hints = {"stored": 7, "delivered": 0, "superseded": 0, "expired": 7, "held": 0}
     assert judged(healthy(settings=settings, hints=hints)).verdict is verdict
@@ -374,7 +374,7 @@ def test_anomalies_include_lww_losses() -> None:
 
 def test_stale_reads_are_not_known_if_no_read_succeeded() -> None:
     history = HistoryBuilder()
-    history.read(outcome=Outcome.FAIL)
+    history.read(outcome=RequestOutcome.FAIL)
     assert isinstance(find_anomalies(recording(history.trial()))["t"].stale, Unknown)
 
 

@@ -10,14 +10,14 @@ from aiohttp import web
 from aiohttp.test_utils import unused_port
 
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
+from chaos.checkers.recordings.recording import Action, Operation, RequestOutcome
 from chaos.checkers.recordings.values import parse_value_name
 from chaos.workloads.clients.lab_client import (
     NEVER_RETURNED,
     LabClient,
+    LabReply,
     LabRequestTarget,
-    Reply,
-    RequestLog,
+    TrialRequests,
 )
 from dynamo.errors import BadRequest
 from tests.unit.chaos.little_store import Answer, LittleStore, little_store
@@ -34,7 +34,7 @@ async def store() -> AsyncIterator[LittleStore]:
 
 @asynccontextmanager
 async def client_of(url: str, *, timeout_s: float = 5.0) -> AsyncIterator[LabClient]:
-    history = RequestLog(itertools.count(0.0, 0.5).__next__)
+    history = TrialRequests(itertools.count(0.0, 0.5).__next__)
     async with LabClient("c1", "A", {"n1": url}, history, timeout_s) as client:
         yield client
 
@@ -45,18 +45,18 @@ async def client(store: LittleStore) -> AsyncIterator[LabClient]:
         yield made
 
 
-async def get(client: LabClient, key: str = "k", mode: ConsistencyMode = STRICT) -> Reply:
+async def get(client: LabClient, key: str = "k", mode: ConsistencyMode = STRICT) -> LabReply:
     return await client.get(LabRequestTarget(mode, "work", "b", key, "n1"))
 
 
 async def put(
     client: LabClient,
-    based_on: Reply | None = None,
+    based_on: LabReply | None = None,
     *,
     key: str = "k",
     mode: ConsistencyMode = STRICT,
     returning: bool = False,
-) -> Reply:
+) -> LabReply:
     return await client.put(
         LabRequestTarget(mode, "work", "b", key, "n1"),
         based_on=based_on,
@@ -65,7 +65,7 @@ async def put(
     )
 
 
-async def delete(client: LabClient, based_on: Reply) -> Reply:
+async def delete(client: LabClient, based_on: LabReply) -> LabReply:
     return await client.delete(LabRequestTarget(STRICT, "work", "b", "k", "n1"), based_on=based_on)
 
 
@@ -84,7 +84,7 @@ async def test_put_writes_tagged_value_and_get_returns_it(client: LabClient) -> 
     assert (written.shown, first.shown, first.status) == (None, None, 204)
     assert read.shown == second.shown == (first.written,)
     assert (first.action, second.action, second.status) == (Action.PUT, Action.GET, 200)
-    assert [op.outcome for op in (first, second)] == [Outcome.OK, Outcome.OK]
+    assert [op.outcome for op in (first, second)] == [RequestOutcome.OK, RequestOutcome.OK]
 
 
 async def test_history_stores_only_name_of_long_value(
@@ -113,13 +113,13 @@ async def test_truncated_value_is_recorded_as_unrecognized(
 async def test_if_none_match_fails_definitely_when_key_exists(
     client: LabClient,
 ) -> None:
-    async def claim() -> Reply:
+    async def claim() -> LabReply:
         return await client.put(
             LabRequestTarget(STRICT, "work", "b", "k", "n1"), if_none_match=True
         )
 
     first, refused = await claim(), await claim()
-    assert (first.outcome, refused.outcome) == (Outcome.OK, Outcome.FAIL)
+    assert (first.outcome, refused.outcome) == (RequestOutcome.OK, RequestOutcome.FAIL)
     assert (last(client).status, last(client).acks) == (412, 0)
     read = await get(client)
     assert read.shown == (client.history.operations()[0].written,)
@@ -236,7 +236,7 @@ CASES = {
             X_Dynamo_Error="quorum-not-met",
             X_Dynamo_Definite="true",
         ),
-        (Outcome.FAIL, 503, 0),
+        (RequestOutcome.FAIL, 503, 0),
     ),
     "stored by one": (
         says(
@@ -246,20 +246,20 @@ CASES = {
             X_Dynamo_Definite="false",
             X_Dynamo_Acks="1",
         ),
-        (Outcome.INFO, 503, 1),
+        (RequestOutcome.INFO, 503, 1),
     ),
-    "does not say how many": (says(500, b"oh\n"), (Outcome.INFO, 500, None)),
-    "refused": (says(400, b"no\n"), (Outcome.FAIL, 400, 0)),
-    "hung up": (hangs_up, (Outcome.INFO, None, None)),
-    "broke off": (breaks_off, (Outcome.INFO, None, None)),
-    "makes no sense": (says(299, b"what?"), (Outcome.INFO, None, None)),
+    "does not say how many": (says(500, b"oh\n"), (RequestOutcome.INFO, 500, None)),
+    "refused": (says(400, b"no\n"), (RequestOutcome.FAIL, 400, 0)),
+    "hung up": (hangs_up, (RequestOutcome.INFO, None, None)),
+    "broke off": (breaks_off, (RequestOutcome.INFO, None, None)),
+    "makes no sense": (says(299, b"what?"), (RequestOutcome.INFO, None, None)),
     "torn siblings": (
         says(300, b"\r\n--x\r\n", Content_Type="multipart/mixed; boundary=x", X_Riak_Vclock="AQ=="),
-        (Outcome.INFO, None, None),
+        (RequestOutcome.INFO, None, None),
     ),
     "no such thing as a context": (
         says(200, b"v", Content_Type="text/plain", X_Riak_Vclock="-"),
-        (Outcome.INFO, None, None),
+        (RequestOutcome.INFO, None, None),
     ),
 }
 
@@ -270,7 +270,7 @@ async def test_error_responses_map_to_outcomes(
 ) -> None:
     known = await put(client, returning=True)
     store.instead, (outcome, status, acks) = CASES[case]
-    asked: list[Callable[[], Awaitable[Reply]]] = [
+    asked: list[Callable[[], Awaitable[LabReply]]] = [
         lambda: put(client, known, returning=True),
         lambda: delete(client, known),
     ]
@@ -282,14 +282,14 @@ async def test_error_responses_map_to_outcomes(
         assert operation.error
         assert operation.shown is None
     read = await get(client)
-    assert (read.outcome, last(client).acks) == (Outcome.FAIL, None), "a read has no effect"
+    assert (read.outcome, last(client).acks) == (RequestOutcome.FAIL, None), "a read has no effect"
 
 
 async def test_connection_refused_is_definite_failure() -> None:
     async with client_of(f"http://127.0.0.1:{unused_port()}") as client:
         reply = await put(client)
         operation = last(client)
-    assert reply.outcome is Outcome.FAIL
+    assert reply.outcome is RequestOutcome.FAIL
     assert (operation.status, operation.acks) == (None, None)
 
 
@@ -300,9 +300,9 @@ async def test_write_timeout_has_unknown_outcome(store: LittleStore) -> None:
 
     store.instead = is_silent
     async with client_of(store.url, timeout_s=0.05) as client:
-        assert (await put(client)).outcome is Outcome.INFO
+        assert (await put(client)).outcome is RequestOutcome.INFO
         assert (last(client).status, last(client).acks) == (None, None)
-        assert (await get(client)).outcome is Outcome.FAIL
+        assert (await get(client)).outcome is RequestOutcome.FAIL
 
 
 async def test_non_utf8_value_is_escaped(client: LabClient, store: LittleStore) -> None:
@@ -327,7 +327,7 @@ async def test_cancelled_write_has_unknown_outcome(client: LabClient, store: Lit
     with pytest.raises(asyncio.CancelledError):
         await asking
     [operation] = client.history.operations()
-    assert (operation.outcome, operation.error) == (Outcome.INFO, NEVER_RETURNED)
+    assert (operation.outcome, operation.error) == (RequestOutcome.INFO, NEVER_RETURNED)
     assert operation.returned_s > operation.invoked_s
 
 
