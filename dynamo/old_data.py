@@ -1,6 +1,6 @@
 """The start-up step that takes the data of any older release directly to `LEVEL_MIN`.
 
-    read       the stored facts, without writing to the data directory
+    read       the stored gossip records, without writing to the data directory
     check      no running member is too old, the settings contain no dormant property, and the
                operator has accepted the changes of behaviour with `allow_conversion`
     lock       write the new format number, so that no older release opens partly converted data
@@ -32,7 +32,7 @@ import lmdb
 
 from dynamo.core.buckets.bucket_changes import (
     PropertyValue,
-    bucket_of_fact_name,
+    bucket_of_gossip_record_name,
     decode_changes,
     encode_changes,
 )
@@ -40,14 +40,14 @@ from dynamo.core.buckets.bucket_types import decode_type, encode_type
 from dynamo.core.buckets.dormant_properties import dormant_property_names
 from dynamo.core.buckets.eviction import EvictionPolicy, eviction_of
 from dynamo.core.cluster import levels, placement
-from dynamo.core.cluster.fact_json import to_json_text
-from dynamo.core.cluster.facts import (
+from dynamo.core.cluster.gossip_record_json import to_json_text
+from dynamo.core.cluster.gossip_records import (
     MEMBER,
     PROPERTIES,
     TYPE,
-    Fact,
+    GossipRecord,
     RecordRevision,
-    decode_fact,
+    decode_gossip_record,
     decode_revision,
 )
 from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN, STOP_ALL_NODES, ReleaseInfo
@@ -66,7 +66,7 @@ from dynamo.errors import (
     StorageError,
 )
 from dynamo.node.calls import await_commit
-from dynamo.node.membership.fact_store import FACT_PREFIX, fact_row
+from dynamo.node.membership.gossip_record_store import GOSSIP_RECORD_PREFIX, gossip_record_row
 from dynamo.node.tombstones.hidden_values import POLICIES_RECORDED_LEVEL, SWEEP_REQUEST
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import (
@@ -167,9 +167,9 @@ async def convert_old_data(
         )
         if moved := sum(moves):
             log.info("hints migrated to the new storage layout", extra={"hints": moved})
-        facts = clear_dormant_properties(old.facts, old.level)
-        facts.append(levels.level_fact(max(old.level, LEVEL_MIN)))
-        rows = list(map(fact_row, facts))
+        gossip_records = clear_dormant_properties(old.gossip_records, old.level)
+        gossip_records.append(levels.level_gossip_record(max(old.level, LEVEL_MIN)))
+        rows = list(map(gossip_record_row, gossip_records))
         if old.level < POLICIES_RECORDED_LEVEL:
             rows.append(SWEEP_REQUEST)
         await _store_rows(cluster, config, directory.engine_path, rows)
@@ -207,7 +207,7 @@ def _explain_disk_errors(directory: DataDirectory, action: str) -> Iterator[None
         ) from error
 
 
-# -- the stored facts ----------------------------------------------------------------------------
+# -- the stored gossip records ---------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,44 +222,44 @@ class _OldData:
     level: int
     born_ms: int | None
     members: list[MemberRecord]
-    facts: list[Fact]
+    gossip_records: list[GossipRecord]
 
 
 def _read_old_data(directory: DataDirectory) -> _OldData | None:
-    """Read a directory's facts without writing to it; None if it needs no conversion."""
+    """Read a directory's gossip records without writing to it; None if it needs no conversion."""
     is_format_current = directory.format >= FORMAT_VERSION
-    level_key = FACT_PREFIX + levels.NAME
+    level_key = GOSSIP_RECORD_PREFIX + levels.NAME
     # A stored level never falls, so this spares almost every start the reading of the log.
     checkpointed = _read_rows(directory.engine_path, level_key, with_log=False)
     if is_format_current and _level_in(checkpointed.get(level_key)) >= LEVEL_MIN:
         return None
-    rows = _read_rows(directory.engine_path, FACT_PREFIX, with_log=True)
-    facts = []
+    rows = _read_rows(directory.engine_path, GOSSIP_RECORD_PREFIX, with_log=True)
+    gossip_records = []
     members = []
     born_ms = None
     for encoded in rows.values():
-        with suppress(CodecError):  # the node reports such a fact, and ignores it
-            fact = decode_fact(encoded)
-            facts.append(fact)
-            if fact.name[:1] == MEMBER:
-                members.append(decode_member(fact))
-            elif fact.name == placement.NAME:
-                born_ms = placement.decode_placement(fact).born_ms
+        with suppress(CodecError):  # the node reports such a gossip record, and ignores it
+            gossip_record = decode_gossip_record(encoded)
+            gossip_records.append(gossip_record)
+            if gossip_record.name[:1] == MEMBER:
+                members.append(decode_member(gossip_record))
+            elif gossip_record.name == placement.NAME:
+                born_ms = placement.decode_placement(gossip_record).born_ms
     if born_ms is None and any(member.tokens for member in members):
         born_ms = 0  # as in the placement that `core/cluster/token_ring.py` derives
     if level_key in rows:
         level = _level_in(rows[level_key]) or directory.level  # the row may be damaged
     else:
-        level = LEVEL_MIN if born_ms is None else 1  # level 1 has no fact
+        level = LEVEL_MIN if born_ms is None else 1  # level 1 has no gossip record
     if is_format_current and level >= LEVEL_MIN:
         return None
-    return _OldData(level, born_ms, members, facts)
+    return _OldData(level, born_ms, members, gossip_records)
 
 
 def _level_in(encoded: bytes | None) -> int:
-    """The level in an encoded fact; 0 if there is none."""
+    """The level in an encoded gossip record; 0 if there is none."""
     try:
-        return levels.decode_level(decode_fact(encoded or b""))
+        return levels.decode_level(decode_gossip_record(encoded or b""))
     except CodecError:
         return 0
 
@@ -282,7 +282,7 @@ def _read_rows(store: Path, prefix: bytes, *, with_log: bool) -> dict[bytes, byt
     if with_log and position.has_log:
         batches = (batch for file in read_log(store, position) for batch in file.frames.batches)
         for batch in batches:
-            for row in batch:  # facts are replaced, but never deleted
+            for row in batch:  # gossip records are replaced, but never deleted
                 if (
                     isinstance(row, PutRow)
                     and row.table is Table.META
@@ -421,7 +421,7 @@ class _MemberCheck:
             reply = await peers.call(node, GossipExchange([], [levels.NAME]), timeout_s)
         finally:
             await peers.close()
-        level = max([1, *map(_level_in, reply.facts)])
+        level = max([1, *map(_level_in, reply.gossip_records)])
         if level < LEVEL_MIN:
             raise PeerTooOld(node, level)
         self.has_met_upgraded_member = True
@@ -458,24 +458,26 @@ def _dormant_settings(cluster: ClusterConfig, level: int) -> list[str]:
     ]
 
 
-def clear_dormant_properties(facts: Iterable[Fact], level: int) -> list[Fact]:
-    """New versions of the facts that contain properties that were dormant at `level`.
+def clear_dormant_properties(
+    gossip_records: Iterable[GossipRecord], level: int
+) -> list[GossipRecord]:
+    """New versions of the gossip records that contain properties that were dormant at `level`.
 
-    The result depends only on the old fact, so it is the same on every node. It replaces the old
+    The result depends only on the old record, so it is the same on every node. It replaces the old
     version but no later change, which matters if a node is converted long after the others.
     """
     cleared = []
-    for fact in facts:
-        with suppress(CodecError):  # the node ignores such a fact too
-            if fact.name[:1] == PROPERTIES:
-                cleared += _clear_bucket(fact, level)
-            elif fact.name[:1] == TYPE:
-                cleared += _clear_type(fact, level)
+    for gossip_record in gossip_records:
+        with suppress(CodecError):  # the node ignores such a gossip record too
+            if gossip_record.name[:1] == PROPERTIES:
+                cleared += _clear_bucket(gossip_record, level)
+            elif gossip_record.name[:1] == TYPE:
+                cleared += _clear_type(gossip_record, level)
     return cleared
 
 
-def _clear_bucket(fact: Fact, level: int) -> list[Fact]:
-    changes = decode_changes(fact)
+def _clear_bucket(gossip_record: GossipRecord, level: int) -> list[GossipRecord]:
+    changes = decode_changes(gossip_record)
     dormant = _dormant_properties(changes.properties(), level)
     if not dormant:
         return []
@@ -483,13 +485,13 @@ def _clear_bucket(fact: Fact, level: int) -> list[Fact]:
     for name, value in dormant.items():
         revision = _successor(settings[to_json_text(name)].revision)
         settings[to_json_text(name)] = PropertyValue(revision, to_json_text(value))
-    bucket = bucket_of_fact_name(fact.name)
+    bucket = bucket_of_gossip_record_name(gossip_record.name)
     _warn_of_clearing(bucket.bucket_type, bucket.bucket, changes.properties(), dormant)
     return [encode_changes(bucket, replace(changes, settings=settings))]
 
 
-def _clear_type(fact: Fact, level: int) -> list[Fact]:
-    created = decode_type(fact)
+def _clear_type(gossip_record: GossipRecord, level: int) -> list[GossipRecord]:
+    created = decode_type(gossip_record)
     dormant = _dormant_properties(created.given, level)
     if not dormant:
         return []
@@ -497,7 +499,9 @@ def _clear_type(fact: Fact, level: int) -> list[Fact]:
     given = {name: value for name, value in created.given.items() if name not in dormant}
     cleared = encode_type(replace(created, given=given), created.claimant, None)
     # The first byte of the version says whether the type is active.
-    version = fact.version[:1] + _successor(decode_revision(fact.version[1:])).encode()
+    version = (
+        gossip_record.version[:1] + _successor(decode_revision(gossip_record.version[1:])).encode()
+    )
     return [cleared._replace(version=version)]
 
 

@@ -215,15 +215,15 @@ class ClusterControl:
         peers_up = await self._read_peers_up()
         state = self.current_state().with_peer_reports(peers_up)
         silent = [node for node in state.serving_nodes if node not in peers_up]
-        refilling = await self.observer.find_refilling_nodes(state.serving_nodes)
+        rebuilding = await self.observer.find_rebuilding_nodes(state.serving_nodes)
         state = structs.replace(
             state,
             others=[
                 *state.others,
                 *(f"{node} did not respond" for node in silent),
-                *(f"{node} is being rebuilt" for node in refilling),
+                *(f"{node} is being rebuilt" for node in rebuilding),
             ],
-            bad_disks=[*state.bad_disks, *refilling],
+            bad_disks=[*state.bad_disks, *rebuilding],
         )
         faults = "; ".join(state.describe_faults()) or "All nodes can reach each other"
         if not state.serving_nodes:
@@ -378,7 +378,7 @@ class ClusterControl:
         nodes = list(self.nodes)
 
         async def are_rebuilt() -> bool:
-            return not await self.observer.find_refilling_nodes(nodes)
+            return not await self.observer.find_rebuilding_nodes(nodes)
 
         async def are_equal() -> bool:
             return await self.observer.has_equal_trees(nodes[0])

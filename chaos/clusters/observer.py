@@ -221,7 +221,7 @@ class Observer:
         found = await self._of_each(nodes, lambda node: self._local(node, place))
         return {node: parse_report(report, LocalCopyReport) for node, report in found.items()}
 
-    async def find_refilling_nodes(self, nodes: Sequence[str]) -> list[str]:
+    async def find_rebuilding_nodes(self, nodes: Sequence[str]) -> list[str]:
         """The nodes that are rebuilding a lost disk, and do not count in reads until done."""
         figures = await self.read_stats(nodes)
         return [node for node, metrics in figures.items() if metrics.get("refill_nodes_left")]

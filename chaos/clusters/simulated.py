@@ -186,7 +186,7 @@ class SimulatedCluster(Cluster):
             return "the nodes disagree about the cluster state"
         if any(node.time.why_unsynchronised for node in world.running_nodes()):
             return "the nodes' clocks are not synchronized"
-        if any(node.stores.refill.source_count_left for node in world.running_nodes()):
+        if any(node.stores.rebuild.source_count_left for node in world.running_nodes()):
             return "a wiped node is still being rebuilt"
         report = await world.call(
             self.nodes[0],

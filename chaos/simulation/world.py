@@ -31,7 +31,7 @@ from chaos.simulation.process import Process, ProcessDied
 from chaos.simulation.trace import EventTrace
 from dynamo.api.api import Api
 from dynamo.core.cluster.backups import BackupInterval
-from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import Address, NodeId
@@ -219,7 +219,7 @@ class World:
             else Network(loop, self.rng("network"), options.weather, self.trace)
         )
         self.counts: Counter[str] = Counter()
-        self.placements: dict[tuple[int, int], set[Fact]] = {}
+        self.placements: dict[tuple[int, int], set[GossipRecord]] = {}
         self.on_start: list[Callable[[Machine, Wire], Awaitable[None]]] = []
         self.slept_s = 0.0
         self.short_of_space_since_s = math.inf
@@ -329,12 +329,14 @@ class World:
         assert machine.node is not None
         placement = machine.node.view.placement
         known = self.placements.setdefault((placement.born_ms, placement.epoch), set())
-        if placement.to_fact() not in known:
-            known.add(placement.to_fact())
-            seats = " ".join(f"{n}:{seat.state.name}" for n, seat in placement.members.items())
+        if placement.to_gossip_record() not in known:
+            known.add(placement.to_gossip_record())
+            members = " ".join(
+                f"{n}:{member.state.name}" for n, member in placement.members.items()
+            )
             moving = len(placement.targets)
             self.trace.note_readable_event(
-                f"{machine.name} uses epoch {placement.epoch}: {moving} move, {seats}"
+                f"{machine.name} uses epoch {placement.epoch}: {moving} move, {members}"
             )
 
     async def _serve(self, machine: Machine) -> None:
@@ -583,10 +585,10 @@ class World:
         """Describe false suspicions among running nodes, diverging gossip and unfinished moves."""
         running = [node.view.me for node in self.running_nodes()]
         found = [
-            f"{node.view.me} reports {name} as {opinion}"
+            f"{node.view.me} reports {name} as {peer_status}"
             for node in self.running_nodes()
             for name in running
-            if (opinion := node.links.heartbeats.peer_status(name)) != "up"
+            if (peer_status := node.links.heartbeats.peer_status(name)) != "up"
         ]
         if len(self.view_hashes()) > 1:
             found.append("gossip has not converged")
@@ -602,8 +604,8 @@ class World:
                 placement.replica_nodes - node.view.removed_members()
             ):
                 continue
-            seat = placement.members.get(node.view.me)
-            if seat is None or seat.state is not PlacementRole.STAYS:
+            member = placement.members.get(node.view.me)
+            if member is None or member.state is not PlacementRole.STAYS:
                 found.append(f"{node.view.me} has not finished joining or leaving")
             if node.view.removed_members() or node.rebalancing.voter.has_pending_proposal:
                 found.append(f"{node.view.me} is waiting for the next placement")
@@ -617,8 +619,8 @@ class World:
         return found
 
     def view_hashes(self) -> set[bytes]:
-        """The distinct hashes of the running nodes' gossiped records; one if they all agree."""
-        return {node.view.facts.hash for node in self.running_nodes()}
+        """The distinct hashes of the running nodes' gossip records; one if they all agree."""
+        return {node.view.gossip_records.hash for node in self.running_nodes()}
 
 
 def _counted(node: Node) -> dict[str, int]:

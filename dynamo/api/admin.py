@@ -148,7 +148,7 @@ class AdminReports:
     def _handicap(self) -> str:
         if reason := why_cluster_is_unconfirmed(self._view, self._node.config.named_seeds):
             return reason
-        if self._node.stores.refill.source_count_left:
+        if self._node.stores.rebuild.source_count_left:
             return "the node lost its disk and is still being rebuilt from the other replicas"
         if self._view.me in self._view.lagging_nodes_to_avoid():
             return (
@@ -170,7 +170,7 @@ class AdminReports:
         view = self._view
         links = self._node.links
         owned = Counter(view.ring.owners())
-        seats = placement.members if (placement := view.ring.placement) else {}
+        placed = placement.members if (placement := view.ring.placement) else {}
         duplicates = self._node.reports.own.duplicate_node_ids()
         members = [
             Member(
@@ -179,9 +179,9 @@ class AdminReports:
                 incarnation=record.incarnation,
                 rpc=str(record.rpc),
                 http=str(record.http),
-                zone=seats.get(record.node_id, record).zone,
-                machine=seats[record.node_id].machine if record.node_id in seats else "",
-                weight=seats.get(record.node_id, record).weight,
+                zone=placed.get(record.node_id, record).zone,
+                machine=placed[record.node_id].machine if record.node_id in placed else "",
+                weight=placed.get(record.node_id, record).weight,
                 tokens=owned[record.node_id],
                 opinion=self._liveness_of(record.node_id),
                 phi=round(links.heartbeats.phi(record.node_id), 2),
@@ -313,7 +313,7 @@ class AdminReports:
     def named_clock(self, view: ObjectView) -> dict[str, int]:
         """An object's vector clock, with readable names instead of actor ids."""
         clock = view.state.version_vector()
-        names = self._actor_names.names_of(clock, self._node.view.facts.hash)
+        names = self._actor_names.names_of(clock, self._node.view.gossip_records.hash)
         return names.counters_by_name(clock)
 
     def key_clocks_report(self, key: Key, read: ObjectView) -> KeyClocks:

@@ -10,7 +10,7 @@ passes if it can serve any key, since no other side can do better. A disconnecte
 find no other node, so it is sent away only by a node that reaches fewer than half of the storing
 nodes. If quorums count machines, so do these fractions.
 
-*Handicaps.* A node that lags, is being refilled or has an expired certificate still serves. It
+*Handicaps.* A node that lags, is being rebuilt or has an expired certificate still serves. It
 sends clients away only while a reachable storing peer has no such handicap, because all nodes can
 have one at the same time.
 """
@@ -91,9 +91,9 @@ class ReadinessCheck:
     async def require_ready(self, front_end: FrontEnd | None) -> None:
         """Raise `NotReady` if clients should use other nodes.
 
-        Without a `front_end`, quorums are not checked. A node that lags, is being refilled or has
+        Without a `front_end`, quorums are not checked. A node that lags, is being rebuilt or has
         an expired certificate is then never ready, even if no other node is: a rolling restart must
-        wait for a refill.
+        wait for a rebuild.
         """
         reason = self.why_not_ready(front_end)
         if reason and (

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from dynamo.api.password_checks import PasswordChecker
-from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
 from dynamo.core.users.grant_warnings import warnings_about_user_change
 from dynamo.core.users.passwords import (
@@ -43,8 +43,10 @@ class UserAdmin:
     async def create(self, name: str, change: UserChange) -> UserChanged:
         """Make a user. It gets a generated password unless `change` has one."""
         shown, stored = await self._new_password(change)
-        fact = self._registry.creation_fact(name, self._secret_bytes(_NONCE_BYTES), change, stored)
-        return await self._publish(name, fact, change, shown)
+        record = self._registry.creation_gossip_record(
+            name, self._secret_bytes(_NONCE_BYTES), change, stored
+        )
+        return await self._publish(name, record, change, shown)
 
     async def change(self, name: str, change: UserChange) -> UserChanged:
         """Change a user."""
@@ -53,12 +55,14 @@ class UserAdmin:
         is_wanted = change.generate_password or change.password is not None
         shown, stored = await self._new_password(change) if is_wanted else (None, None)
         return await self._publish(
-            name, self._registry.change_fact(name, change, stored), change, shown
+            name, self._registry.change_gossip_record(name, change, stored), change, shown
         )
 
     async def remove(self, name: str) -> UserChanged:
         """Remove a user with its passwords and grants."""
-        return await self._publish(name, self._registry.removal_fact(name), UserChange(), None)
+        return await self._publish(
+            name, self._registry.removal_gossip_record(name), UserChange(), None
+        )
 
     async def _new_password(self, change: UserChange) -> tuple[str | None, bytes]:
         """Returns (the generated password, or None if `change` gives one; the hash to store)."""
@@ -73,9 +77,9 @@ class UserAdmin:
         return None, await self._passwords.slow_hash(change.password.encode(), salt)
 
     async def _publish(
-        self, name: str, fact: Fact, change: UserChange, password: str | None
+        self, name: str, record: GossipRecord, change: UserChange, password: str | None
     ) -> UserChanged:
-        unaware = await self._publisher.publish(fact)
+        unaware = await self._publisher.publish(record)
         user = self._registry.users.get(name)
         return UserChanged(
             user=user.info if user else None,

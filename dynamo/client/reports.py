@@ -78,11 +78,11 @@ def parse_report(report: JsonObject, cls: type[_T]) -> _T:
 
 def count_peers_reaching(node: str, reports: Sequence[MemberList]) -> tuple[int, int]:
     """The number of other nodes that can reach `node`, and the number of those that reported."""
-    opinions = [
+    peer_statuses = [
         member.opinion
         for report in reports
         if report.node != node
         for member in report.members
         if member.node == node
     ]
-    return opinions.count("up"), len(opinions)
+    return peer_statuses.count("up"), len(peer_statuses)

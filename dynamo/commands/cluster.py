@@ -12,8 +12,8 @@ from dynamo.client.errors import Denied, Lost, Unavailable, Unreachable
 from dynamo.client.reports import fetch_member_list, parse_report
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.machine_names import expand_machine_names, has_machine_names, is_machine
-from dynamo.commands.moves_printing import print_move_status, print_plan_preview
 from dynamo.commands.printing import ExitStatus, escape_unprintable, print_json
+from dynamo.commands.rebalance_printing import print_plan_preview, print_rebalance_status
 from dynamo.commands.unfinished_work import UnfinishedWork, Work
 from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
@@ -249,7 +249,7 @@ def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
     if as_json:
         print_json(answer)
     else:
-        print_move_status(now)
+        print_rebalance_status(now)
     if wait_s is not None and not _is_settled(now, work):
         work.warn_of_silent_nodes()
         raise SystemExit(ExitStatus.UNSETTLED)
@@ -268,7 +268,7 @@ def abort(urls: list[str]) -> None:
     click.echo(
         with_connection_options("rebalance aborted; run `dynamo cluster change` to plan a new one")
     )
-    print_move_status(now)
+    print_rebalance_status(now)
 
 
 def _new_client(urls: Sequence[str]) -> Client:

@@ -86,10 +86,13 @@ def _print_reports(
 ) -> None:
     """Print the reports. A table that is wider than `width` is replaced by a narrower form."""
     is_small = len(nodes) <= _COLUMNS_MAX
-    if is_small and console.measure(opinions := _opinion_table(nodes, reports)).maximum <= width:
-        console.print(opinions)
+    if (
+        is_small
+        and console.measure(peer_statuses := _peer_status_table(nodes, reports)).maximum <= width
+    ):
+        console.print(peer_statuses)
     else:
-        console.print(_opinion_summary(reports))
+        console.print(_peer_status_summary(reports))
     if changes := list(_changes(nodes if is_small else [], reports, last)):
         console.print()
         table = _change_table(changes)
@@ -144,22 +147,22 @@ def _believed_up(report: GossipReport) -> frozenset[NodeId]:
     return frozenset(member.node for member in report.members if member.opinion == "up")
 
 
-def _opinion_table(nodes: Sequence[NodeId], reports: _Reports) -> Table:
+def _peer_status_table(nodes: Sequence[NodeId], reports: _Reports) -> Table:
     table = new_table("", *nodes)
     for node, report in reports.items():
-        cells = {member.node: _opinion_text(member, report.now_ms) for member in report.members}
+        cells = {member.node: _peer_status_text(member, report.now_ms) for member in report.members}
         table.add_row(f"seen by {node}", *(cells.get(other, "-") for other in nodes))
     return table
 
 
-def _opinion_text(belief: PeerStatusReport, now_ms: int) -> str:
+def _peer_status_text(belief: PeerStatusReport, now_ms: int) -> str:
     if belief.opinion == "up" or belief.since_ms is None:
         return belief.opinion
     return f"{belief.opinion} {format_duration((now_ms - belief.since_ms) / 1000)}"
 
 
-def _opinion_summary(reports: _Reports) -> str:
-    """Who sees whom as up, as text: a line for each group of nodes with the same opinions."""
+def _peer_status_summary(reports: _Reports) -> str:
+    """Who sees whom as up, as text: a line for each group of nodes with the same peer statuses."""
     sides: dict[str, list[NodeId]] = {}
     for node, report in reports.items():
         lost = _in_order(member.node for member in report.members if member.opinion != "up")

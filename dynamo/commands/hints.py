@@ -99,8 +99,10 @@ def _print(each: _HintsByNode, nodes: Sequence[NodeHealth]) -> None:
             continue
         for row in of.hints:
             oldest = "?" if row.oldest_age_s is None else f"{row.oldest_age_s:.0f} s"
-            opinion = "removed" if row.removed else "up" if row.reachable else "down"
-            table.add_row(node, row.target, str(row.hints), str(row.size_bytes), oldest, opinion)
+            peer_status = "removed" if row.removed else "up" if row.reachable else "down"
+            table.add_row(
+                node, row.target, str(row.hints), str(row.size_bytes), oldest, peer_status
+            )
     silent = [node for node, of in each.items() if of is None]
     heard = each.keys() - silent
     none = "no pending hints"

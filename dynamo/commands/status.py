@@ -212,7 +212,9 @@ async def _wait_until_healthy(
 
 def _record_work(seen: _StatusReports, work: UnfinishedWork) -> None:
     # A node that is not serving may know neither all members nor that it has lost its data.
-    serving = {node: vitals for node, vitals in seen.vitals.items() if vitals.serves}
+    serving = {
+        node: local_health for node, local_health in seen.vitals.items() if local_health.serves
+    }
     work.record({node: "rebuilding" if one.refills else None for node, one in serving.items()})
     if seen.health is not None:
         work.forget_removed_nodes({member.node for member in seen.members.present_members})
@@ -300,7 +302,7 @@ def _print_json(first: _StatusReports, seen: _StatusReports, judged: Health | No
     these fields never show what only this command can reach.
     """
     health = first.health
-    vitals = first.vitals
+    local_health = first.vitals
     verdict = None
     if health is not None and judged is not None:
         verdict = msgspec.structs.replace(judged.verdict, away=health.verdict.away)
@@ -309,9 +311,15 @@ def _print_json(first: _StatusReports, seen: _StatusReports, judged: Health | No
     )
     members = []
     for member in first.members.present_members:
-        others = [node_vitals for node, node_vitals in vitals.items() if node != member.node]
+        others = [
+            node_local_health
+            for node, node_local_health in local_health.items()
+            if node != member.node
+        ]
         more = {
-            "up_say": sum(member.node not in node_vitals.unreached for node_vitals in others),
+            "up_say": sum(
+                member.node not in node_local_health.unreached for node_local_health in others
+            ),
             "asked": len(others),
             "runs_twice_at": _duplicate_address(member, seen),
             "hint_room": first.hint_usages.get(member.node),
@@ -356,7 +364,7 @@ def _duplicate_address(member: Member, seen: _StatusReports) -> list[str]:
     """The addresses of all processes that run under this member's node id; empty if only one."""
     its_duplicates = (
         member.duplicate,
-        *(vitals.duplicates.get(member.node) for vitals in seen.vitals.values()),
+        *(local_health.duplicates.get(member.node) for local_health in seen.vitals.values()),
     )
     duplicates = {address for address in its_duplicates if address is not None}
     return sorted({member.rpc, *duplicates}) if duplicates else []
@@ -418,7 +426,9 @@ def _print(first: _StatusReports, seen: _StatusReports) -> None:
         console.print(escape_unprintable(hidden.sentence + unknown))
     if hidden.to_do:
         console.print(escape_unprintable(f"  What to do: {hidden.to_do}"))
-    if exposed := [node for node, vitals in seen.vitals.items() if vitals.is_unprotected]:
+    if exposed := [
+        node for node, local_health in seen.vitals.items() if local_health.is_unprotected
+    ]:
         message = (
             f"Other machines can reach {list_nodes(exposed)} without a password or certificate"
         )
@@ -452,16 +462,18 @@ def _state_text(member: Member, node_health: NodeHealth | None, seen: _StatusRep
     )
 
 
-def _usage_cells(vitals: LocalHealthReport | None, usage: HintUsage | None) -> tuple[str, str, str]:
+def _usage_cells(
+    local_health: LocalHealthReport | None, usage: HintUsage | None
+) -> tuple[str, str, str]:
     """The table cells for a node's data, free space and hints."""
-    if vitals is None:
+    if local_health is None:
         return _UNKNOWN, _UNKNOWN, _UNKNOWN
-    hints = [f"{sum(kept.hints for kept in vitals.hints):,}"]
+    hints = [f"{sum(kept.hints for kept in local_health.hints):,}"]
     if usage and (percent := 100 * usage.hints_bytes // max(usage.hints_bytes_max, 1)):
         hints.append(f"{percent}% full")
     if usage and usage.hints_refused_total:
         hints.append(f"{usage.hints_refused_total:,} rejected")
-    return decimal(vitals.held_bytes), decimal(vitals.room_bytes), ", ".join(hints)
+    return decimal(local_health.held_bytes), decimal(local_health.room_bytes), ", ".join(hints)
 
 
 def _notes(seen: _StatusReports) -> Iterator[str]:
@@ -558,7 +570,7 @@ def _other_finding_lines(verdict: Verdict) -> Iterator[str]:
 
 def _loop_lag_lines(seen: _StatusReports) -> Iterator[str]:
     """The lag is not a column, because scripts count the table's fields from both ends."""
-    if lags_ms := [vitals.event_loop_lag_ms for vitals in seen.vitals.values()]:
+    if lags_ms := [local_health.event_loop_lag_ms for local_health in seen.vitals.values()]:
         extremes = f"lowest {min(lags_ms):,.1f} ms, highest {max(lags_ms):,.1f} ms"
         silent = {member.node for member in seen.members.present_members} - seen.vitals.keys()
         unknown = f"; unknown for {list_nodes(silent)}" if silent else ""

@@ -26,7 +26,7 @@ from dynamo.client.reports import (
     parse_report,
 )
 from dynamo.commands.up_first_steps import print_first_steps
-from dynamo.commands.up_moves import MoveReporter
+from dynamo.commands.up_rebalancing import RebalanceReporter
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.errors import DynamoError
@@ -139,7 +139,7 @@ def _pid_suffix(pid: int) -> str:
 async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Event) -> int:
     """Show events until `stopping` is set (returns 0) or no node is left (returns 1)."""
     before: dict[NodeId, NodeSnapshot] = {}
-    moves = MoveReporter()
+    moves = RebalanceReporter()
     with ExitStack() as open_here:
         live = None
         if console.is_terminal:
@@ -172,7 +172,7 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
             await run_unless_stopped(stopping, asyncio.sleep(REFRESH_S))
 
 
-async def _move_lines(moves: MoveReporter, node: NodeProcess) -> list[str]:
+async def _move_lines(moves: RebalanceReporter, node: NodeProcess) -> list[str]:
     try:
         async with node.client(ASK_S_MAX) as client:
             report = parse_report(await client.cluster(), MoveStatus)

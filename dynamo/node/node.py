@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from dynamo.core.cluster.backups import BackupInterval
-from dynamo.core.cluster.facts import MEMBER, Fact
-from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN, level_fact
-from dynamo.core.cluster.membership import member_fact_name
+from dynamo.core.cluster.gossip_records import MEMBER, GossipRecord
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN, level_gossip_record
+from dynamo.core.cluster.membership import member_gossip_record_name
 from dynamo.core.reports.members import StartupWait
 from dynamo.errors import (
     CodecError,
@@ -165,24 +165,25 @@ class Node(NodeAssembly):
         """
         if self.gate.why_node_refused and not self.gate.stopped_by_rival:
             raise StartupError(self.gate.why_node_refused)
-        await forget_original_starts(self.lineage_tracker, self.facts)
-        for fact in self.view.load_bucket_history(self.facts.load()):
+        await forget_original_starts(self.lineage_tracker, self.gossip_records)
+        for record in self.view.load_bucket_history(self.gossip_records.load()):
             try:
-                self.view.merge_fact(fact, is_stored=True)
-                self.senders.epochs.on_fact_stored(fact)
+                self.view.merge_gossip_record(record, is_stored=True)
+                self.senders.epochs.on_gossip_record_stored(record)
             except CodecError as error:  # gossip brings it again if it is valid
                 log.error("stored metadata record is invalid", extra={"reason": str(error)})
         if self.gate.stopped_by_rival:
             await recheck_mutual_removal(self.gate, self.links.peers)
             raise StartupError(self.gate.why_node_refused)
-        self.reports.journal.changes.clear()  # facts loaded from disk are not new
+        self.reports.journal.changes.clear()  # gossip records loaded from disk are not new
         self.stores.trees.restore_from_snapshots()
         check_settings(self.view)
         await self._stranded_keys.run()
         self._actor_keeper.load_ticket()
-        self.view.on_change.append(self._on_fact)
-        # A new node stores this fact before any other, because data without it counts as old.
-        self.view.merge_fact(level_fact(LEVEL_MIN))
+        self.view.on_change.append(self._on_gossip_record)
+        # A new node stores this gossip record before any other, because data without it counts as
+        # old.
+        self.view.merge_gossip_record(level_gossip_record(LEVEL_MIN))
         self.view.on_n_val_change.append(self.stores.trees.on_properties_changed)
         self.view.on_return.append(self.versions.forget_all_detached_writes)
         await sweep_hidden_values(self.view, self.stores.engine, self.stores.objects)
@@ -235,8 +236,8 @@ class Node(NodeAssembly):
         """
         while True:
             try:
-                self.stores.refill.on_joined()
-                await self.facts.save_durably(member_fact_name(self.view.me))
+                self.stores.rebuild.on_joined()
+                await self.gossip_records.save_durably(member_gossip_record_name(self.view.me))
                 return
             except Overloaded:
                 await asyncio.sleep(JOIN_RETRY_S)
@@ -341,8 +342,8 @@ class Node(NodeAssembly):
         self._probe_handler.close()
         await self.stores.engine.close()
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name[:1] == MEMBER:
+    def _on_gossip_record(self, record: GossipRecord) -> None:
+        if record.name[:1] == MEMBER:
             self.links.update_connections()
-        # Save the newest gossiped fact of this name: another callback may have replaced `fact`.
-        self.facts.save_in_background(fact.name)
+        # Save the newest gossip record of this name: another callback may have replaced `record`.
+        self.gossip_records.save_in_background(record.name)

@@ -99,9 +99,11 @@ class RedisAddresses(Part):
 
     def _is_steady(self, node: NodeId) -> bool:
         placement = self._view.ring.placement
-        seat = placement.members.get(node) if placement else None
+        member = placement.members.get(node) if placement else None
         return (
-            node in self._peer_addresses and seat is not None and seat.state is PlacementRole.STAYS
+            node in self._peer_addresses
+            and member is not None
+            and member.state is PlacementRole.STAYS
         )
 
     def _ask_next(self) -> None:

@@ -22,8 +22,8 @@ import msgspec
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_audit import describe_bucket
 from dynamo.core.buckets.property_settings import REDIS_TYPE, SLOTS_TYPE
-from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.levels import NAME as LEVEL_FACT_NAME
+from dynamo.core.cluster.gossip_records import GossipRecord
+from dynamo.core.cluster.levels import NAME as LEVEL_GOSSIP_RECORD_NAME
 from dynamo.core.cluster.levels import TYPE_RECORD_LEVEL, decode_level
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.datatypes.locks import has_any_lock
@@ -33,7 +33,7 @@ from dynamo.core.objects.dead_keys import is_dead
 from dynamo.errors import BadRequest, CodecError, Corrupted, StartupError
 from dynamo.node.calls import await_commit
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.engine import PutRow
 from dynamo.storage.pages import Page
@@ -92,15 +92,19 @@ class StrandedKeyCheck:
     """Compares the bucket types in the settings with those under which this node stored keys."""
 
     def __init__(
-        self, view: ClusterView, stores: Stores, facts: FactStore, now_ms: Callable[[], int]
+        self,
+        view: ClusterView,
+        stores: Stores,
+        gossip_records: GossipRecordStore,
+        now_ms: Callable[[], int],
     ) -> None:
         self._view = view
         self._stores = stores
-        self._facts = facts
+        self._gossip_records = gossip_records
         self._now_ms = now_ms
 
     async def run(self) -> None:
-        """Check the settings, and then record them. Call it once the stored facts are loaded.
+        """Check the settings, and then record them. Call it once the stored records are loaded.
 
         Raises:
             StartupError: the settings would make a stored key unreachable.
@@ -122,7 +126,7 @@ class StrandedKeyCheck:
                 " the previous settings, and resolve this before changing them"
                 f" (docs/operate/limits.md#bucket-types-in-configuration-files):{''.join(problems)}"
             )
-        self._facts.rows_stored_with = self._rows_stored_with
+        self._gossip_records.rows_stored_with = self._rows_stored_with
         if self._view.level >= TYPE_RECORD_LEVEL and recorded != self._configured_types():
             await await_commit(partial(self._stores.engine.commit, [self._record_row()]))
 
@@ -148,9 +152,11 @@ class StrandedKeyCheck:
         encoded = msgspec.msgpack.encode(dict(sorted(self._configured_types().items())))
         return PutRow(Table.META, RECORD_KEY, seal(RECORD_KEY, RECORD_KEY, encoded))
 
-    def _rows_stored_with(self, fact: Fact) -> list[PutRow]:
+    def _rows_stored_with(self, record: GossipRecord) -> list[PutRow]:
         """The first record is stored in the commit that raises the feature level."""
-        is_due = fact.name == LEVEL_FACT_NAME and decode_level(fact) >= TYPE_RECORD_LEVEL
+        is_due = (
+            record.name == LEVEL_GOSSIP_RECORD_NAME and decode_level(record) >= TYPE_RECORD_LEVEL
+        )
         return [self._record_row()] if is_due else []
 
     def _read_record(self) -> dict[bytes, _Definition] | None:
@@ -169,7 +175,9 @@ class StrandedKeyCheck:
         self, recorded: dict[bytes, _Definition] | None
     ) -> Iterator[tuple[bytes, _Hazard]]:
         previous: dict[bytes, _Definition | None] = {}
-        if recorded is None and not self._facts.has_damaged_facts:  # a lost type looks dropped
+        if (
+            recorded is None and not self._gossip_records.has_damaged_gossip_records
+        ):  # a lost type looks dropped
             previous |= dict.fromkeys(self._types_on_disk())
         previous |= self._overridden_created_types()
         previous |= recorded or {}

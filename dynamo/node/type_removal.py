@@ -38,8 +38,8 @@ from collections.abc import Callable, Mapping
 from itertools import filterfalse
 from typing import Final
 
-from dynamo.core.buckets.bucket_types import decode_type, type_fact_name
-from dynamo.core.cluster.facts import TYPE, Fact
+from dynamo.core.buckets.bucket_types import decode_type, type_gossip_record_name
+from dynamo.core.cluster.gossip_records import TYPE, GossipRecord
 from dynamo.core.cluster.levels import describe_node_problems
 from dynamo.core.datatypes.locks import has_any_lock
 from dynamo.core.encoding.codec import decode_siblings
@@ -52,8 +52,8 @@ from dynamo.node.calls import Send, call, fan_out
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.bucket_types import BucketTypeManager
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.replica.replica import KEYS_PAGE_MAX
 from dynamo.node.stores.stores import Stores
@@ -76,11 +76,11 @@ class TypeFence:
         self._stores = stores
         self._cluster_ms = cluster_ms
         self._prefixes: tuple[bytes, ...] = ()
-        view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_gossip_record)
         self._update()
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name[:1] == TYPE:
+    def _on_gossip_record(self, record: GossipRecord) -> None:
+        if record.name[:1] == TYPE:
             self._update()
 
     def _update(self) -> None:
@@ -107,14 +107,14 @@ class TypeRemover(Part):
         ctx: NodeContext,
         view: ClusterView,
         stores: Stores,
-        facts: FactStore,
+        gossip_records: GossipRecordStore,
         send: Send,
-        publisher: FactPublisher,
+        publisher: GossipRecordPublisher,
         types: BucketTypeManager,
     ) -> None:
         self._view = view
         self._hints = stores.hints
-        self._fact_store = facts
+        self._gossip_record_store = gossip_records
         self._send = send
         self._publisher = publisher
         self._types = types
@@ -137,33 +137,33 @@ class TypeRemover(Part):
             OutcomeUnknown: the removal was interrupted.
         """
         registry = self._view.properties
-        fact = registry.removable_type_fact(name)
-        if decode_type(fact).active:
+        record = registry.removable_type_gossip_record(name)
+        if decode_type(record).active:
             # This first search proves nothing, but spares a type that is in use the closing.
             await self._require_empty(name)
-            self._require_unchanged(fact)
-            fact = registry.type_closing_fact(name)
-        if decode_type(fact).closing:
-            await self._close_and_search(name, fact)
-        if not decode_type(fact).removed:
-            self._require_unchanged(fact)
-            fact = registry.type_removal_fact(name, self._view.me)
-            self._types.check_not_activating(fact)
-        await self._publisher.publish(fact)
-        if unconfirmed := await self._types.ask_to_confirm(fact):
+            self._require_unchanged(record)
+            record = registry.type_closing_gossip_record(name)
+        if decode_type(record).closing:
+            await self._close_and_search(name, record)
+        if not decode_type(record).removed:
+            self._require_unchanged(record)
+            record = registry.type_removal_gossip_record(name, self._view.me)
+            self._types.check_not_activating(record)
+        await self._publisher.publish(record)
+        if unconfirmed := await self._types.ask_to_confirm(record):
             raise OutcomeUnknown(
                 f"some nodes have not confirmed the removal: {_listed(unconfirmed)}. Repeat it when"
                 " all nodes are up"
             )
         log.info("bucket type removed", extra={"bucket_type": name.decode()})
 
-    def _require_unchanged(self, fact: Fact) -> None:
-        known = self._view.facts.get(fact.name)
+    def _require_unchanged(self, record: GossipRecord) -> None:
+        known = self._view.gossip_records.get(record.name)
         assert known is not None, "facts are never forgotten"
-        if decode_type(known) != decode_type(fact):
+        if decode_type(known) != decode_type(record):
             raise BadRequest("the bucket type was changed concurrently; check its status")
 
-    async def _close_and_search(self, name: bytes, closing: Fact) -> None:
+    async def _close_and_search(self, name: bytes, closing: GossipRecord) -> None:
         """Steps 2 to 4. If they fail, activate the type again."""
         await self._publisher.publish(closing)
         try:
@@ -208,7 +208,7 @@ class TypeRemover(Part):
     async def _find_obstacle(self, name: bytes) -> str:
         """Why this node objects to removing a type, as a phrase with the remedy; "" if not."""
         view = self._view
-        view.properties.removable_type_fact(name)
+        view.properties.removable_type_gossip_record(name)
         prefix = type_prefix(name)
         shares = view.regions.region_config.shares.values()
         if any(prefixes_overlap(prefix, share.prefix) for share in shares):
@@ -228,7 +228,9 @@ class TypeRemover(Part):
     async def _wait_for_queued_writes(self, name: bytes) -> None:
         while self._hints.has_waiting_merge(type_prefix(name)):  # noqa: ASYNC110  rare and brief
             await asyncio.sleep(_POLL_S)
-        await self._fact_store.save_durably(type_fact_name(name))  # commits end in order
+        await self._gossip_record_store.save_durably(
+            type_gossip_record_name(name)
+        )  # commits end in order
 
     async def _find_key(self, prefix: bytes, partition: int, target: str) -> bytes | None:
         """A key that may be live, among this node's copies or else its hints for `target`."""

@@ -134,7 +134,7 @@ def to_failed(error: DynamoError) -> Failed:
 def to_error(failed: Failed) -> DynamoError:
     """The error in a reply. An unknown code, from a later version, gives a plain `RequestError`.
 
-    The peer's texts are truncated and its `acks` clamped, since a client may see them. The receipt
+    The peer's texts are truncated and its `acks` clamped, since a client may see them. The trace
     is not, because it is always decoded and checked before it is shown.
     """
     error: DynamoError

@@ -1,7 +1,7 @@
-"""Measures work in bulk: a refill, a join with its drop, the delivery of hints, a restore.
+"""Measures work in bulk: a rebuild, a join with its drop, the delivery of hints, a restore.
 
     python -m tests.benchmarks.copies [STEP ...] [--keys 300000] [--value-bytes 200]
-    python -m tests.benchmarks.copies refill join --keys 200000 --value-bytes 10000 --rate 200
+    python -m tests.benchmarks.copies rebuild join --keys 200000 --value-bytes 10000 --rate 200
     python -m tests.benchmarks.copies --node-command OTHER/bin/dynamo
 
 The keys are written straight into the stores of three nodes (`stores.py`). Each step tells the CPU
@@ -51,15 +51,15 @@ class BulkSteps:
         self._nodes = cluster.nodes
         self._dump = cluster.data_dir / "all.dump"
 
-    async def refill(self):
-        async def is_refilled():
+    async def rebuild(self):
+        async def is_rebuilt():
             stats = await self._stats("n3")
             return stats["expiring_keys"] >= keys // 2 and not stats["refill_nodes_left"]
 
         keys = self._options.keys
         await self._nodes["n3"].stop()
         await self._measure(
-            "refill", keys, until(is_refilled), self._nodes["n3"].restart(wiped=True)
+            "refill", keys, until(is_rebuilt), self._nodes["n3"].restart(wiped=True)
         )
 
     async def restore(self):

@@ -132,7 +132,7 @@ class Leaderboard:
         await nodes["n3"].stop()
         await nodes["n3"].restart(wiped=True)
         async with self.step("refilled"):
-            await self._refilled(nodes["n3"])
+            await self._rebuilt(nodes["n3"])
         async with self.step("compared at the refilled node"):
             await self.compare(self._ports[2])
         async with self.step("dumped"):
@@ -144,7 +144,7 @@ class Leaderboard:
         async with self.step("compared"):
             await self.compare(self._ports[1])
 
-    async def _refilled(self, node):
+    async def _rebuilt(self, node):
         async with node.client(60) as client:
             while (await client.stats())["refill_nodes_left"]:  # noqa: ASYNC110  another process
                 await asyncio.sleep(0.5)

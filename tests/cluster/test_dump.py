@@ -105,7 +105,7 @@ async def test_large_collection_survives_compaction_wipe_backup_and_restore(tmp_
 
     async with cluster_of(3) as three, Client(three.urls[1:], timeout_s=60) as client:
 
-        async def is_refilled():
+        async def is_rebuilt():
             return (await client.divergence(keys_max=0))["equal"]
 
         for first in range(0, len(players), 1000):
@@ -113,7 +113,7 @@ async def test_large_collection_survives_compaction_wipe_backup_and_restore(tmp_
             assert await ask(three, "ZADD", "board", *pairs) == 1000
         await (wiped := three.nodes["n1"]).stop()
         await wiped.restart(wiped=True)
-        await eventually(is_refilled, within_s=120, what="it is refilled")
+        await eventually(is_rebuilt, within_s=120, what="it is refilled")
         await run(three, "dump", file)
         await wiped.stop()
         await on_directory(wiped, "compact")

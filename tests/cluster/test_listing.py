@@ -141,9 +141,9 @@ async def test_large_listing_is_complete_while_nodes_join_crash_and_restart(
         async with listing(second.url) as stream, dynamo("serve", "--config", path) as fourth:
             await stream.read(IN_THE_MIDDLE)
             await fourth.says("serves")
-            async with listing(f"http://127.0.0.1:{base_port + 3}") as of_the_newcomer:
+            async with listing(f"http://127.0.0.1:{base_port + 3}") as of_the_joining_replica:
                 await stream.ends_whole()
-                await of_the_newcomer.ends_whole()
+                await of_the_joining_replica.ends_whole()
             await _list_while_one_dies_and_returns(first, third)
             await _leave(fourth)
 

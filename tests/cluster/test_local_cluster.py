@@ -39,7 +39,7 @@ async def answers(url: str) -> bool:
         return False
 
 
-async def opinion_of(url: str, node: NodeId) -> str:
+async def peer_status_of(url: str, node: NodeId) -> str:
     async with Client([url], timeout_s=2.0) as client:
         report = await fetch_member_list(client)
     return next(member.opinion for member in report.members if member.node == node)
@@ -91,10 +91,10 @@ async def test_killed_node_is_suspected_until_restarted(
     assert not await answers(node.url)
 
     async def suspected() -> bool:
-        return await opinion_of(cluster.urls[0], N2) != "up"
+        return await peer_status_of(cluster.urls[0], N2) != "up"
 
     async def trusted() -> bool:
-        return await opinion_of(cluster.urls[0], N2) == "up"
+        return await peer_status_of(cluster.urls[0], N2) == "up"
 
     await eventually(suspected, within_s=10, what="n1 suspects n2")
     await node.restart()

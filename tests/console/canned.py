@@ -16,7 +16,7 @@ from tests.unit.core.reports.situations import NOW_MS, replicas_of, situation
 STEP_MS = 30_000
 
 
-def vitals(number):
+def local_health(number):
     return {
         "uptime_s": 90_000,
         "requests_s": 400 + 7 * number,
@@ -82,7 +82,7 @@ async def thirty_nodes(tab, **how):
 def of_thirty_nodes(*, per_machine=1, down=("n17",)):
     """The reports by their paths below `/admin/`."""
     moving = MoveSummary(partitions=20, waits={"n17": "does not answer"})
-    of_nodes = {f"n{number}": vitals(number) for number in range(1, 31)}
+    of_nodes = {f"n{number}": local_health(number) for number in range(1, 31)}
     of_nodes["n23"] |= {"room_bytes": 10**8, "is_unprotected": True}
     # Neighbours share partitions, so they are on different machines.
     machines = {node: f"m{at % (30 // per_machine) + 1}" for at, node in enumerate(of_nodes)}

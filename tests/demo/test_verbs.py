@@ -106,7 +106,7 @@ async def test_wiped_node_is_reported_as_rebuilding_until_recovery(demo):
     assert "n2 starting" in await cluster.start("n2")
     assert "n2 is being rebuilt" in await cluster.heal()
     await cluster.recover()
-    assert not await cluster.observer.find_refilling_nodes(list(cluster.nodes))
+    assert not await cluster.observer.find_rebuilding_nodes(list(cluster.nodes))
 
 
 async def test_heal_reports_hidden_writes_in_a_bucket_without_siblings(demo):

@@ -99,7 +99,7 @@ def test_preference_list_includes_stand_ins_beyond_n() -> None:
 
 def test_all_nodes_compute_the_same_preference_list() -> None:
     ring = cluster(5)
-    elsewhere = Ring(Q, decode_placement(cluster(5).placement.to_fact()))
+    elsewhere = Ring(Q, decode_placement(cluster(5).placement.to_gossip_record()))
     for i in range(100):
         partition = ring.partition_of(b"key %d" % i)
         assert elsewhere.partition_of(b"key %d" % i) == partition

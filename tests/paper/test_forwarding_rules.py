@@ -19,7 +19,7 @@ on_cluster_with_freeze_guard = partial(on_cluster, prepare=serve_clients)
 
 def test_write_is_offered_only_to_earlier_primaries_with_a_complete_copy():
     preference = PreferenceList(
-        primaries=("A", "B", "C", "new"), newcomers=("new",), stand_ins=("D", "E"), slots=()
+        primaries=("A", "B", "C", "new"), joining_replicas=("new",), stand_ins=("D", "E"), slots=()
     )
     route = Route((Slot("D", "A"), Slot("B"), Slot("C"), Slot("new")), preference, epoch=1)
     assert primaries_before_me("B", route) == []

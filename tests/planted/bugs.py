@@ -17,7 +17,7 @@ from typing import Any, Final
 from msgspec import structs
 
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
-from dynamo.core.cluster.facts import Fact, FactRegistry
+from dynamo.core.cluster.gossip_records import GossipRecord, GossipRecordRegistry
 from dynamo.core.cluster.ring import Route
 from dynamo.core.encoding.codec import decode_value
 from dynamo.core.ids import ACTOR_BYTES, NodeId
@@ -314,12 +314,12 @@ def gossip_revives_the_removed() -> Iterator[None]:
     """What is heard last is believed, not what is newest."""
 
     def wrong(_: Wrong) -> Wrong:
-        def joined(registry: FactRegistry, fact: Fact) -> Fact:
-            return fact
+        def joined(registry: GossipRecordRegistry, record: GossipRecord) -> GossipRecord:
+            return record
 
         return joined
 
-    with replaced(FactRegistry, "join_with_known", wrong):
+    with replaced(GossipRecordRegistry, "join_with_known", wrong):
         yield
 
 

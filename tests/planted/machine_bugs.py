@@ -29,12 +29,12 @@ def never_changes_over():
 
 
 def skips_the_pending_state():
-    def wrong(to_fact):
+    def wrong(to_gossip_record):
         def without_pending_state(placement):
             if placement.quorum_unit is QuorumUnit.MACHINE_PENDING:
                 placement = replace(placement, quorum_unit=QuorumUnit.MACHINE)
-            return to_fact(placement)
+            return to_gossip_record(placement)
 
         return without_pending_state
 
-    return replaced(Placement, "to_fact", wrong)
+    return replaced(Placement, "to_gossip_record", wrong)

@@ -148,7 +148,7 @@ def _copied_without(forget):
 
     async def fetch(right, acceptor, source, partitions):
         promises = acceptor.promises
-        if acceptor._refill.has_all_data and not acceptor._view.placement.targets:
+        if acceptor._rebuild.has_all_data and not acceptor._view.placement.targets:
             return await right(acceptor, source, partitions)
         promises.promise = lambda *given: PaxosPromiseStore.promise(promises, *forget(*given))
         fetching[acceptor] += 1
@@ -164,7 +164,7 @@ def _copied_without(forget):
 
 
 def terms_do_not_travel():
-    """A refill or a move copies the keys and the floor, but not the promised terms."""
+    """A rebuild or a move copies the keys and the floor, but not the promised terms."""
     return _copied_without(lambda _terms, floor_us, on_done: ({}, floor_us, on_done))
 
 
@@ -172,7 +172,7 @@ def terms_do_not_travel():
 
 
 def floor_does_not_travel():
-    """A refill or a move copies the keys and the terms, but not the floor."""
+    """A rebuild or a move copies the keys and the terms, but not the floor."""
     return _copied_without(lambda terms, _floor_us, on_done: (terms, 0, on_done))
 
 
@@ -359,11 +359,11 @@ def multi_writes_several_keys():
 def linearizable_reads_are_plain():
     """A read of a majority is taken for linearizable."""
 
-    def on_fact(right, modes, fact):
-        right(modes, fact)
+    def on_gossip_record(right, modes, record):
+        right(modes, record)
         modes.linearizable = set()
 
-    return _instead(UpdateModeSelector, "_on_fact", on_fact)
+    return _instead(UpdateModeSelector, "_on_gossip_record", on_gossip_record)
 
 
 def trusts_equal_answers():

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from dynamo.core.objects.dead_keys import death_ms, is_dead
 from dynamo.core.regions import changes
-from dynamo.core.regions.facts import NodePauseActors, RegionFacts
+from dynamo.core.regions.gossip_records import NodePauseActors, RegionGossipRecords
 from dynamo.core.regions.region_config import Region, ShareStage
 from dynamo.core.versioning.actors import DotGenerator
 from dynamo.features.regions.messages.requests import CollectionBlockers
@@ -201,7 +201,7 @@ def serves_early():
 
     Failure: a new region returns "not found" for keys that it has not received yet.
     """
-    return _instead(RegionFacts, "check_bucket_is_served", lambda facts, key: None)
+    return _instead(RegionGossipRecords, "check_bucket_is_served", lambda gossip_records, key: None)
 
 
 def removed_returns():
@@ -238,15 +238,15 @@ def pause_unconfirmed():
         ):
             dot_generator.renew_actor()
             await local.publish(
-                NodePauseActors().with_actor(dot_generator.actor, ()).to_fact(view.me)
+                NodePauseActors().with_actor(dot_generator.actor, ()).to_gossip_record(view.me)
             )
 
-    def sealed_by(facts, _seal):
-        return [actor for inner in facts._inner.values() for actor, _ in inner.actors]
+    def sealed_by(gossip_records, _seal):
+        return [actor for inner in gossip_records._inner.values() for actor, _ in inner.actors]
 
     return _all(
         _instead(ActorRenewer, "renew_actor_for_pause", seal),
-        _instead(RegionFacts, "actors_created_in_pause", sealed_by),
+        _instead(RegionGossipRecords, "actors_created_in_pause", sealed_by),
     )
 
 

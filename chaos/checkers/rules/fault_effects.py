@@ -402,7 +402,7 @@ def _new_disk_known(window: _Window) -> Numbers:
     return _rose(window.scene, later, ["placement_epoch"], "new_placements_learnt")
 
 
-def _refilled(window: _Window) -> Numbers:
+def _rebuilt(window: _Window) -> Numbers:
     """Keys were seen to be missing from the wiped node, or to be repaired."""
     later = [s for s in window.scene.trial.samples if s.at_s > window.span.from_s]
     divergent = max((sample.divergent or 0 for sample in later), default=0)
@@ -505,7 +505,7 @@ _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "kill": (_started_anew, _ended, _taken_for_down),
     # The lab's own record of a pause proves nothing: nodes or clients must have noticed it.
     "pause": (_taken_for_down, _failed_more, _in_trouble, _hedged_more, _kept_waiting),
-    "wipe": (_refilled, _new_disk_known),
+    "wipe": (_rebuilt, _new_disk_known),
     "full": (_refused,),
     "clock": (_clock_differs, _clock_reported),
 }

@@ -176,8 +176,8 @@ class RealCluster(Cluster):
 
     async def _why_replicas_differ(self) -> str:
         serving = self.state().serving_nodes
-        if refilling := await self._observer.find_refilling_nodes(serving):
-            return f"{refilling[0]} is still being rebuilt"
+        if rebuilding := await self._observer.find_rebuilding_nodes(serving):
+            return f"{rebuilding[0]} is still being rebuilt"
         if self.repairs["hinted_handoff"]:
             are_equal = await self._observer.are_replicas_equal(serving)
         else:  # the hints remain

@@ -22,7 +22,7 @@ from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import all_nodes_up_since_s
 from chaos.experiments.measurements.moves import measure_requests_by_phase
-from chaos.experiments.measurements.partitions import OPINIONS
+from chaos.experiments.measurements.partitions import PEER_STATUSES
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.faults.links import PAST, CutKind
 from chaos.faults.schedule import ScheduledFault
@@ -65,7 +65,7 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
     writes = sum(operation.is_write for operation in window.select(trial))
     dials, changes, hints = (
         counter_increase(trial, names, *window)
-        for names in (("peer_dials_total",), OPINIONS, HINTS_STORED)
+        for names in (("peer_dials_total",), PEER_STATUSES, HINTS_STORED)
     )
     if isinstance(dials, Unknown) or isinstance(changes, Unknown) or isinstance(hints, Unknown):
         reason = why_unknown(dials, changes, hints)

@@ -34,7 +34,7 @@ from chaos.experiments.measurements.availability import ACTIONS
 from chaos.experiments.measurements.impact import check_reads
 from chaos.report.times import percent_answered
 
-OPINIONS: Final = ("opinions_changed_total",)
+PEER_STATUSES: Final = ("opinions_changed_total",)
 
 _LOOKS_MIN: Final = 3
 
@@ -128,7 +128,7 @@ def status_changes_per_minute(trial: Trial) -> float | None:
     if len(looks_s) < _LOOKS_MIN:
         return None
     _, from_s, *_, until_s = looks_s
-    changed = counter_increase(trial, OPINIONS, from_s, until_s)
+    changed = counter_increase(trial, PEER_STATUSES, from_s, until_s)
     if isinstance(changed, Unknown):
         return None
     return 60 * changed / (until_s - from_s) / len(trial.head.nodes)

@@ -1,15 +1,16 @@
-"""One bucket's property changes, as a gossiped fact in which each property has its own revision.
+"""One bucket's property changes, as a gossip record in which each property has its own revision.
 
-Two facts of one bucket are merged: each property keeps its latest value, and everything older than
-the latest reset is dropped. So all nodes end with the result of applying all changes and resets in
-the order of their revisions, and simultaneous changes of different properties are all kept.
+Two records of one bucket are merged: each property keeps its latest value, and everything older
+than the latest reset is dropped. So all nodes end with the result of applying all changes and
+resets in the order of their revisions, and simultaneous changes of different properties are all
+kept.
 
     body    msgpack: [[number, node], [number, node, {name: value, ...}], ...]
             the revision of the latest reset, then the properties set since, grouped by revision,
             oldest first; names and values are JSON text
 
-Up to data format 2 the body was one JSON object that replaced older facts. It is read as a reset
-and a change, both with the revision of the fact.
+Up to data format 2 the body was one JSON object that replaced older records. It is read as a reset
+and a change, both with the revision of the record.
 """
 
 from collections import defaultdict
@@ -21,11 +22,15 @@ from typing import Final, NamedTuple
 import msgpack
 import msgspec
 
-from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, decode_fact_body, to_json_text
-from dynamo.core.cluster.facts import (
+from dynamo.core.cluster.gossip_record_json import (
+    BODY_BYTES_MAX,
+    decode_gossip_record_body,
+    to_json_text,
+)
+from dynamo.core.cluster.gossip_records import (
     NAME_BYTES_MAX,
     PROPERTIES,
-    Fact,
+    GossipRecord,
     RecordRevision,
     decode_revision,
 )
@@ -92,7 +97,7 @@ class BucketChanges:
             CodecError: a name or a value is not JSON.
         """
         members = [name + b":" + value for name, (_, value) in self.settings.items()]
-        given = decode_fact_body(b"{%b}" % b",".join(members), JOINED_BYTES_MAX)
+        given = decode_gossip_record_body(b"{%b}" % b",".join(members), JOINED_BYTES_MAX)
         if len(given) != len(members):
             raise CodecError("bucket property must be a single value")
         return given
@@ -138,37 +143,39 @@ def empty_bucket_changes(by: NodeId) -> BucketChanges:
     return BucketChanges(reset=RecordRevision(0, by), settings={})
 
 
-# -- facts ---------------------------------------------------------------------------------------
+# -- gossip records --------------------------------------------------------------------------------
 
 
-def encode_changes(bucket: Bucket, changes: BucketChanges) -> Fact:
-    """Encode a bucket's property changes for gossip. Equal changes give equal facts."""
-    return _fact(fact_name_of(bucket), changes)
+def encode_changes(bucket: Bucket, changes: BucketChanges) -> GossipRecord:
+    """Encode a bucket's property changes for gossip. Equal changes give equal gossip records."""
+    return _gossip_record(gossip_record_name_of(bucket), changes)
 
 
-def _fact(name: bytes, changes: BucketChanges) -> Fact:
+def _gossip_record(name: bytes, changes: BucketChanges) -> GossipRecord:
     since: dict[RecordRevision, dict[bytes, bytes]] = defaultdict(dict)
     for property_name, (revision, value) in sorted(changes.settings.items()):
         since[revision][property_name] = value
     body = [changes.reset, *((*revision, since[revision]) for revision in sorted(since))]
-    return Fact(name, changes.latest_revision.encode(), msgpack.packb(body))
+    return GossipRecord(name, changes.latest_revision.encode(), msgpack.packb(body))
 
 
-def decode_changes(fact: Fact) -> BucketChanges:
+def decode_changes(record: GossipRecord) -> BucketChanges:
     """The inverse of `encode_changes`; also reads the JSON bodies of data format 2.
 
     Raises:
         CodecError: malformed. The JSON of the values is only checked by `properties`.
     """
-    revision = decode_revision(fact.version)
-    if len(fact.body) > JOINED_BYTES_MAX:
+    revision = decode_revision(record.version)
+    if len(record.body) > JOINED_BYTES_MAX:
         raise CodecError(
-            f"bucket change record must be at most {JOINED_BYTES_MAX} bytes, got {len(fact.body)}"
+            f"bucket change record must be at most {JOINED_BYTES_MAX} bytes, got {len(record.body)}"
         )
     try:
-        is_object = fact.body[:1] == b"{"
+        is_object = record.body[:1] == b"{"
         changes = (
-            _decode_replacement(fact.body, revision) if is_object else _unpack_changes(fact.body)
+            _decode_replacement(record.body, revision)
+            if is_object
+            else _unpack_changes(record.body)
         )
     except Exception as error:  # the decoders raise many exception types
         raise CodecError(f"invalid bucket change record: {error}") from error
@@ -181,14 +188,14 @@ def decode_changes(fact: Fact) -> BucketChanges:
 
 @lru_cache(maxsize=256)
 def is_reset(version: bytes, body: bytes) -> bool:
-    """Whether a fact with this version and body sets no property. Raises as `decode_changes`."""
-    return not decode_changes(Fact(PROPERTIES, version, body)).settings
+    """Whether a record with this version and body sets no property. Raises as `decode_changes`."""
+    return not decode_changes(GossipRecord(PROPERTIES, version, body)).settings
 
 
 def _decode_replacement(body: bytes, revision: RecordRevision) -> BucketChanges:
     settings = {
         to_json_text(name): PropertyValue(revision, to_json_text(value))
-        for name, value in decode_fact_body(body).items()
+        for name, value in decode_gossip_record_body(body).items()
     }
     return BucketChanges(reset=revision, settings=settings)
 
@@ -208,28 +215,28 @@ def _revision(number: int, by: str) -> RecordRevision:
     return decode_revision(RecordRevision(number, NodeId(by)).encode())
 
 
-def merge_bucket_change_facts(first: Fact, second: Fact) -> Fact:
-    """Merge two gossiped facts with the property changes of one bucket.
+def merge_bucket_change_gossip_records(first: GossipRecord, second: GossipRecord) -> GossipRecord:
+    """Merge two gossip records with the property changes of one bucket.
 
     Raises:
         CodecError: one of them is malformed.
     """
     changes = decode_changes(first).join(decode_changes(second))
-    fact = _fact(first.name, changes)
-    while len(fact.body) > JOINED_BYTES_MAX:
+    record = _gossip_record(first.name, changes)
+    while len(record.body) > JOINED_BYTES_MAX:
         after_all = RecordRevision(changes.latest_revision.number + 1, changes.latest_revision.by)
         revisions = [*changes.revisions, after_all]
         changes = changes.without_changes_before(revisions[len(revisions) // 2])
-        fact = _fact(first.name, changes)
-    return fact
+        record = _gossip_record(first.name, changes)
+    return record
 
 
-def fact_name_of(bucket: Bucket) -> bytes:
-    """The name of the fact that holds the property changes of a bucket."""
+def gossip_record_name_of(bucket: Bucket) -> bytes:
+    """The name of the gossip record that holds the property changes of a bucket."""
     return PROPERTIES + bytes([len(bucket.bucket_type)]) + bucket.bucket_type + bucket.bucket
 
 
-def bucket_of_fact_name(name: bytes) -> Bucket:
+def bucket_of_gossip_record_name(name: bytes) -> Bucket:
     """The bucket whose property changes are gossiped under this name.
 
     Raises:

@@ -1,7 +1,7 @@
-"""Bucket types created while the cluster runs, and the gossiped fact about each.
+"""Bucket types created while the cluster runs, and the gossip record about each.
 
 A type is created, may be redefined by creating it again, and is then activated. Buckets of it can
-exist from then on, so an active type never changes; changes to its properties are separate facts.
+exist from then on, so an active type never changes; changes to its properties are separate records.
 An active type wins over every inactive one, so a node that creates it anew before it has heard of
 the activation changes nothing.
 
@@ -23,8 +23,11 @@ from dynamo.core.buckets.property_rules import (
     group_separator_of,
     with_type_defaults,
 )
-from dynamo.core.cluster.fact_json import decode_fact_body, encode_fact_body
-from dynamo.core.cluster.facts import TYPE, Fact, RecordRevision, decode_revision
+from dynamo.core.cluster.gossip_record_json import (
+    decode_gossip_record_body,
+    encode_gossip_record_body,
+)
+from dynamo.core.cluster.gossip_records import TYPE, GossipRecord, RecordRevision, decode_revision
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, DEFAULT_BUCKET_TYPE, NodeId, is_node_id
 from dynamo.errors import BadRequest, CodecError
 
@@ -109,13 +112,13 @@ def check_type_name(name: bytes) -> None:
         raise BadRequest("bucket type name must be printable UTF-8 text, and cannot be '.' or '..'")
 
 
-def type_fact_name(name: bytes) -> bytes:
-    """The name of the gossiped fact that holds a bucket type."""
+def type_gossip_record_name(name: bytes) -> bytes:
+    """The name of the gossip record that holds a bucket type."""
     return TYPE + name
 
 
-def encode_type(made: BucketType, by: NodeId, before: Fact | None) -> Fact:
-    """Encode a bucket type for gossip, with a revision above that of the fact `before`.
+def encode_type(made: BucketType, by: NodeId, before: GossipRecord | None) -> GossipRecord:
+    """Encode a bucket type for gossip, with a revision above that of the gossip record `before`.
 
     Raises:
         BadRequest: the properties are too large or not JSON.
@@ -126,24 +129,24 @@ def encode_type(made: BucketType, by: NodeId, before: Fact | None) -> Fact:
         document["removal"] = [made.closing, made.removed, made.cycle, made.removals]
     if made.group_separator:
         document["grouped"] = True
-    body = encode_fact_body(document, "bucket type properties")
+    body = encode_gossip_record_body(document, "bucket type properties")
     version = _version_prefix(made) + RecordRevision(number + 1, by).encode()
-    return Fact(type_fact_name(made.name), version, body)
+    return GossipRecord(type_gossip_record_name(made.name), version, body)
 
 
-def decode_type(fact: Fact) -> BucketType:
+def decode_type(record: GossipRecord) -> BucketType:
     """The inverse of `encode_type`.
 
     Raises:
         CodecError: malformed, or a type that cannot exist.
     """
-    name = fact.name[len(TYPE) :]
-    _revision(fact.version)
+    name = record.name[len(TYPE) :]
+    _revision(record.version)
     try:
         check_type_name(name)
     except BadRequest as error:
         raise CodecError(f"invalid bucket type record: {error}") from error
-    document = decode_fact_body(fact.body)
+    document = decode_gossip_record_body(record.body)
     match document:
         case {"props": dict(given), "active": bool(active), "claimant": str(claimant)} if (
             is_node_id(claimant)
@@ -162,7 +165,7 @@ def decode_type(fact: Fact) -> BucketType:
             )
             if "removal" in document:
                 made = _with_removal(made, document["removal"])
-            if fact.version.startswith(_version_prefix(made)):
+            if record.version.startswith(_version_prefix(made)):
                 return made
     raise CodecError("bucket type record must contain valid props, active and claimant fields")
 
@@ -185,7 +188,7 @@ def _version_prefix(made: BucketType) -> bytes:
 
 
 def _revision(version: bytes) -> RecordRevision:
-    """Decode the revision in a bucket type's fact version."""
+    """Decode the revision in a bucket type's gossip record version."""
     if version[:1] not in (b"\0", b"\1", b"\2"):
         raise CodecError("bucket type record version must start with 0, 1 or 2")
     return decode_revision(version[_LATER_CYCLE.size if version[0] == 2 else 1 :])

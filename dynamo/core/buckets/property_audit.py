@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import find_contradictions
-from dynamo.core.cluster.fact_json import to_json_text
+from dynamo.core.cluster.gossip_record_json import to_json_text
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.shell import shell_command
 

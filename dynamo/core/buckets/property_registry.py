@@ -3,7 +3,8 @@
     Riak's defaults  <-  the type  <-  changes to the type  <-  changes to the bucket
 
 Each layer overrides single properties of the layers before it. So a change to a type applies to all
-its buckets that do not set that property themselves. Types and changes are facts spread by gossip.
+its buckets that do not set that property themselves. Types and changes are gossip records spread by
+gossip.
 """
 
 import copy
@@ -15,11 +16,11 @@ from typing import NamedTuple, cast
 
 from dynamo.core.buckets.bucket_changes import (
     BucketChanges,
-    bucket_of_fact_name,
+    bucket_of_gossip_record_name,
     decode_changes,
     empty_bucket_changes,
     encode_changes,
-    fact_name_of,
+    gossip_record_name_of,
 )
 from dynamo.core.buckets.bucket_types import (
     CYCLES_MAX,
@@ -48,8 +49,8 @@ from dynamo.core.buckets.property_settings import (
     redis_properties,
     require_client_bucket,
 )
-from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
-from dynamo.core.cluster.facts import TYPE, Fact
+from dynamo.core.cluster.gossip_record_json import BODY_BYTES_MAX
+from dynamo.core.cluster.gossip_records import TYPE, GossipRecord
 from dynamo.core.cluster.levels import GROUPS_LEVEL, LEVEL_MIN, require_level
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, encode_bucket, type_prefix
@@ -84,7 +85,7 @@ _DEFAULT_TYPE = Bucket(DEFAULT_BUCKET_TYPE, b"")
 class _PropertyChange(NamedTuple):
     """The property changes of a bucket, or of a whole bucket type."""
 
-    fact: Fact
+    gossip_record: GossipRecord
     bucket: Bucket
     properties: Mapping[str, object]
     size_bytes: int
@@ -93,18 +94,18 @@ class _PropertyChange(NamedTuple):
 class _CreatedType(NamedTuple):
     """A type created while the cluster runs."""
 
-    fact: Fact
+    gossip_record: GossipRecord
     bucket_type: BucketType
 
     @property
     def size_bytes(self) -> int:
-        return len(self.fact.name) + len(self.fact.body)
+        return len(self.gossip_record.name) + len(self.gossip_record.body)
 
 
-DecodedFact = _PropertyChange | _CreatedType
+DecodedGossipRecord = _PropertyChange | _CreatedType
 """A gossiped property change or bucket type, decoded and validated.
 
-`PropertyRegistry.apply` takes only this type, so it cannot apply an invalid fact.
+`PropertyRegistry.apply` takes only this type, so it cannot apply an invalid gossip record.
 """
 
 
@@ -115,7 +116,8 @@ class PropertyRegistry:
 
     Attributes:
         size_bytes: size of all created types, and of the changes that are in effect.
-        remembered: the newest fact of each bucket that ever had changes, by the fact's name.
+        remembered: the newest gossip record of each bucket that ever had changes, by the record's
+            name.
         remembered_max: the limit on their number.
         group_separators: the separator of each grouped type, by the type's name.
         level: the cluster's feature level.
@@ -148,7 +150,7 @@ class PropertyRegistry:
         self._types: dict[bytes, Properties] = {}
         self._inactive_types: dict[bytes, Properties] = {}
         self._buckets: dict[tuple[bytes, bytes], Properties] = {}
-        self.remembered: MutableMapping[bytes, Fact] = {}
+        self.remembered: MutableMapping[bytes, GossipRecord] = {}
         self.remembered_max = REMEMBERED_BUCKETS_MAX
         self.size_bytes = 0
         self.group_separators: dict[bytes, bytes] = {}
@@ -246,8 +248,10 @@ class PropertyRegistry:
         active |= dict.fromkeys(filter(self.is_type_closing, active), False)
         return {name: active[name] for name in sorted(active, key=_default_first)}
 
-    def type_creation_fact(self, name: bytes, given: Mapping[str, object], by: NodeId) -> Fact:
-        """The fact to gossip that creates an inactive bucket type. Does not apply it.
+    def type_creation_gossip_record(
+        self, name: bytes, given: Mapping[str, object], by: NodeId
+    ) -> GossipRecord:
+        """The gossip record to gossip that creates an inactive bucket type. Does not apply it.
 
         Raises:
             BadRequest: the name or a property is invalid, the type is active, or there are too
@@ -287,31 +291,31 @@ class PropertyRegistry:
         )
         if known := self._created_types.get(name):
             made = replace(made, cycle=known.bucket_type.cycle, removals=known.bucket_type.removals)
-        return self._type_fact(made, by)
+        return self._type_gossip_record(made, by)
 
-    def type_activation_fact(self, name: bytes, by: NodeId) -> Fact:
-        """The fact to gossip that activates a created bucket type. Does not apply it."""
-        return self._type_fact(self._created_types[name].bucket_type.as_active(), by)
+    def type_activation_gossip_record(self, name: bytes, by: NodeId) -> GossipRecord:
+        """The gossip record to gossip that activates a created bucket type. Does not apply it."""
+        return self._type_gossip_record(self._created_types[name].bucket_type.as_active(), by)
 
     def is_type_created_at_run_time(self, name: bytes) -> bool:
         """Whether a type was created while the cluster ran, and is not in the settings."""
         return self.created_type(name) is not None and name not in self._settings
 
-    def created_type_fact(self, name: bytes) -> Fact:
-        """The gossiped fact of a bucket type that was created at run time, and so can be activated.
+    def created_type_gossip_record(self, name: bytes) -> GossipRecord:
+        """The gossip record of a bucket type that was created at run time, and so can be activated.
 
         Raises:
             BadRequest: there is no such type, or the settings have it as inactive.
         """
         if self.is_type_created_at_run_time(name):
-            return self._created_types[name].fact
+            return self._created_types[name].gossip_record
         shown = name.decode("utf-8", "backslashreplace")
         if name in self._settings:
             raise BadRequest(f"bucket type {shown} is defined in the settings with active = false")
         raise BadRequest(f"{shown} is not an existing bucket type")
 
-    def removable_type_fact(self, name: bytes) -> Fact:
-        """The gossiped fact of a bucket type that can be removed, or has been.
+    def removable_type_gossip_record(self, name: bytes) -> GossipRecord:
+        """The gossip record of a bucket type that can be removed, or has been.
 
         Raises:
             BadRequest: the type is built in or defined in the settings.
@@ -324,10 +328,10 @@ class PropertyRegistry:
             raise BadRequest(f"bucket type {shown} is defined in the settings; remove it there")
         if name not in self._created_types:
             raise UnknownBucketType(name)
-        return self._created_types[name].fact
+        return self._created_types[name].gossip_record
 
-    def type_closing_fact(self, name: bytes) -> Fact:
-        """The fact to gossip that closes an active type. All nodes compute the same one.
+    def type_closing_gossip_record(self, name: bytes) -> GossipRecord:
+        """The gossip record to gossip that closes an active type. All nodes compute the same one.
 
         Raises:
             BadRequest: it has been closed too often.
@@ -337,9 +341,9 @@ class PropertyRegistry:
             raise BadRequest(f"a bucket type can be removed at most {CYCLES_MAX} times")
         return encode_type(closing, closing.claimant, None)
 
-    def type_removal_fact(self, name: bytes, by: NodeId) -> Fact:
-        """The fact to gossip that removes a closing or inactive type. Does not apply it."""
-        return self._type_fact(self._created_types[name].bucket_type.as_removed(), by)
+    def type_removal_gossip_record(self, name: bytes, by: NodeId) -> GossipRecord:
+        """The record to gossip that removes a closing or inactive type. Does not apply it."""
+        return self._type_gossip_record(self._created_types[name].bucket_type.as_removed(), by)
 
     def is_type_closing(self, name: bytes) -> bool:
         """Whether a type is being removed, and may still have keys."""
@@ -354,11 +358,11 @@ class PropertyRegistry:
             if created.cycle and not created.active and name not in self._settings
         ]
 
-    def _type_fact(self, made: BucketType, by: NodeId) -> Fact:
+    def _type_gossip_record(self, made: BucketType, by: NodeId) -> GossipRecord:
         before = self._created_types.get(made.name)
-        fact = encode_type(made, by, before.fact if before else None)
-        self._check_size(_CreatedType(fact, made).size_bytes, before)
-        return fact
+        record = encode_type(made, by, before.gossip_record if before else None)
+        self._check_size(_CreatedType(record, made).size_bytes, before)
+        return record
 
     # -- changes ---------------------------------------------------------------------------------
 
@@ -377,8 +381,10 @@ class PropertyRegistry:
         )
         return errors | misplaced
 
-    def change_fact(self, bucket: Bucket, changes: Mapping[str, object], by: NodeId) -> Fact:
-        """The fact to gossip that adds `changes` to a bucket's properties. Does not apply it.
+    def change_gossip_record(
+        self, bucket: Bucket, changes: Mapping[str, object], by: NodeId
+    ) -> GossipRecord:
+        """The record to gossip that adds `changes` to a bucket's properties. Does not apply it.
 
         Raises:
             BadRequest: a change is not allowed, or there are too many.
@@ -395,7 +401,7 @@ class PropertyRegistry:
         current = self.properties_of(bucket)
         assert current is not None, "validate_changes() has checked it"
         new = {**intended_property_changes(good, current.everything), **unset}
-        return self._fact(bucket, self._changes_of(bucket, by).with_properties(new, by))
+        return self._gossip_record(bucket, self._changes_of(bucket, by).with_properties(new, by))
 
     def _check_count(self, bucket: Bucket) -> None:
         if bucket not in self._buckets and len(self._buckets) >= CHANGED_BUCKETS_MAX:
@@ -403,7 +409,7 @@ class PropertyRegistry:
                 f"at most {CHANGED_BUCKETS_MAX} buckets can have custom properties; set the"
                 " properties on a bucket type and use that type instead"
             )
-        is_new = fact_name_of(bucket) not in self.remembered
+        is_new = gossip_record_name_of(bucket) not in self.remembered
         if is_new and len(self.remembered) >= self.remembered_max:
             raise BadRequest(
                 "cannot set custom properties on another bucket: the limit of"
@@ -411,14 +417,14 @@ class PropertyRegistry:
                 " properties were reset; reuse a bucket name, or set them on a bucket type"
             )
 
-    def reset_fact(self, bucket: Bucket, by: NodeId) -> Fact | None:
-        """The fact that resets a bucket to its type's properties; None if it has no changes."""
+    def reset_gossip_record(self, bucket: Bucket, by: NodeId) -> GossipRecord | None:
+        """The record that resets a bucket to its type's properties; None if it has no changes."""
         if bucket not in self._buckets:
             return None
-        return self._fact(bucket, self._changes_of(bucket, by).after_reset(by))
+        return self._gossip_record(bucket, self._changes_of(bucket, by).after_reset(by))
 
     def _changes_of(self, bucket: Bucket, by: NodeId) -> BucketChanges:
-        known = self.remembered.get(fact_name_of(bucket))
+        known = self.remembered.get(gossip_record_name_of(bucket))
         changes = empty_bucket_changes(by) if known is None else decode_changes(known)
         return self._without_removed_changes(bucket, changes)
 
@@ -429,22 +435,22 @@ class PropertyRegistry:
             return changes
         return changes.without_changes_before(created.bucket_type.first_revision)
 
-    def _fact(self, bucket: Bucket, changes: BucketChanges) -> Fact:
-        fact = encode_changes(bucket, changes)
+    def _gossip_record(self, bucket: Bucket, changes: BucketChanges) -> GossipRecord:
+        record = encode_changes(bucket, changes)
         before = self._changes.get(bucket)
-        bytes_max = max(BODY_BYTES_MAX, len(before.fact.body) if before else 0)
-        if len(fact.body) > bytes_max:
+        bytes_max = max(BODY_BYTES_MAX, len(before.gossip_record.body) if before else 0)
+        if len(record.body) > bytes_max:
             raise BadRequest(
-                f"bucket properties must be at most {BODY_BYTES_MAX} bytes, got {len(fact.body)}"
+                f"bucket properties must be at most {BODY_BYTES_MAX} bytes, got {len(record.body)}"
             )
-        self._check_size(len(fact.name) + changes.size_bytes, before)
-        return fact
+        self._check_size(len(record.name) + changes.size_bytes, before)
+        return record
 
-    def _check_size(self, size_bytes: int, before: DecodedFact | None) -> None:
-        """Refuse a fact that would make the registry larger than `REGISTRY_BYTES_MAX`.
+    def _check_size(self, size_bytes: int, before: DecodedGossipRecord | None) -> None:
+        """Refuse a gossip record that would make the registry larger than `REGISTRY_BYTES_MAX`.
 
-        A fact that is no larger than the one before it is always allowed. Facts from other nodes
-        are not checked, because two nodes may accept changes at the same time.
+        A record that is no larger than the one before it is always allowed. Gossip records from
+        other nodes are not checked, because two nodes may accept changes at the same time.
         """
         growth_bytes = size_bytes - (before.size_bytes if before else 0)
         if growth_bytes > 0 and self.size_bytes + growth_bytes > REGISTRY_BYTES_MAX:
@@ -454,24 +460,24 @@ class PropertyRegistry:
                 " set the properties on a bucket type and use that type instead"
             )
 
-    # -- facts -----------------------------------------------------------------------------------
+    # -- gossip records ----------------------------------------------------------------------------
 
-    def decode(self, fact: Fact) -> DecodedFact:
-        """Decode and check a gossiped fact that holds property changes or a bucket type.
+    def decode(self, record: GossipRecord) -> DecodedGossipRecord:
+        """Decode and check a gossip record that holds property changes or a bucket type.
 
         Raises:
             CodecError: malformed or invalid.
         """
-        if fact.name[:1] == TYPE:
-            return _CreatedType(fact, decode_type(fact))
-        bucket = bucket_of_fact_name(fact.name)
-        changes = self._without_removed_changes(bucket, decode_changes(fact))
+        if record.name[:1] == TYPE:
+            return _CreatedType(record, decode_type(record))
+        bucket = bucket_of_gossip_record_name(record.name)
+        changes = self._without_removed_changes(bucket, decode_changes(record))
         good, reasons = coerce_properties(_split_unset(bucket, changes.properties())[0])
         if reasons:
             raise CodecError(f"invalid bucket properties: {reasons}")
-        return _PropertyChange(fact, bucket, good, len(fact.name) + changes.size_bytes)
+        return _PropertyChange(record, bucket, good, len(record.name) + changes.size_bytes)
 
-    def apply(self, news: DecodedFact) -> bool:
+    def apply(self, news: DecodedGossipRecord) -> bool:
         """Apply a gossiped bucket type or property change, unless a newer version is known.
 
         Returns whether the `n_val` of any bucket may have changed.
@@ -492,25 +498,27 @@ class PropertyRegistry:
         """The number of types that were created at run time."""
         return len(self._created_types)
 
-    def with_fact(self, fact: Fact) -> "PropertyRegistry":
-        """A copy with `fact` applied, for validating its effects before it is published."""
+    def with_gossip_record(self, record: GossipRecord) -> "PropertyRegistry":
+        """A copy with the record applied, for validating its effects before it is published."""
         preview = copy.copy(self)
         preview.remembered = ChainMap({}, self.remembered)  # avoids copying the history
         vars(preview).update({name: copy.copy(value) for name, value in vars(preview).items()})
-        preview.apply(self.decode(fact))
+        preview.apply(self.decode(record))
         return preview
 
     def _apply_type(self, news: "_CreatedType") -> None:
         name = news.bucket_type.name
         known = self._created_types.get(name)
-        if known is not None and known.fact.version > news.fact.version:
+        if known is not None and known.gossip_record.version > news.gossip_record.version:
             return
         self.size_bytes += news.size_bytes - (known.size_bytes if known else 0)
         self._created_types[name] = news
         if news.bucket_type.removals != (known.bucket_type.removals if known else 0):
-            prefix = fact_name_of(Bucket(name, b""))
-            for fact in [fact for key, fact in self.remembered.items() if key.startswith(prefix)]:
-                self.apply(self.decode(fact))
+            prefix = gossip_record_name_of(Bucket(name, b""))
+            for record in [
+                record for key, record in self.remembered.items() if key.startswith(prefix)
+            ]:
+                self.apply(self.decode(record))
         if name in self._settings:
             return
         if news.bucket_type.removed:
@@ -526,10 +534,10 @@ class PropertyRegistry:
 
     def _apply_change(self, news: "_PropertyChange") -> None:
         bucket = news.bucket
-        known = self.remembered.get(news.fact.name)
-        if known is not None and known.version > news.fact.version:
+        known = self.remembered.get(news.gossip_record.name)
+        if known is not None and known.version > news.gossip_record.version:
             return
-        self.remembered[news.fact.name] = news.fact
+        self.remembered[news.gossip_record.name] = news.gossip_record
         if replaced := self._changes.pop(bucket, None):
             self.size_bytes -= replaced.size_bytes
         if news.properties:

@@ -14,7 +14,7 @@ from dynamo.core.buckets.eviction import (
     eviction_errors,
     eviction_of,
 )
-from dynamo.core.cluster.fact_json import to_json_text
+from dynamo.core.cluster.gossip_record_json import to_json_text
 from dynamo.core.expiry.ttl import ALLOWED, lifetime_errors
 from dynamo.core.quorums.quorum import N_MAX, majority, quorum_to_replica_count
 

@@ -14,10 +14,10 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dynamo.core.cluster.facts import BACKUP, Fact
+from dynamo.core.cluster.gossip_records import BACKUP, GossipRecord
 
 NAME: Final = BACKUP + b"ackup"
-"""The name of the gossiped fact that records the last write in the newest restored backup."""
+"""The name of the gossip record that records the last write in the newest restored backup."""
 
 _Instant = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 _INSTANT_BYTES: Final = 8
@@ -43,10 +43,10 @@ class BackupInterval(msgspec.Struct, frozen=True, kw_only=True):
     changed_at_ms: _Instant
     made_at_ms: _Instant
 
-    def to_fact(self) -> Fact:
-        """The time of the last change, as a fact to gossip to the other restored nodes."""
-        return Fact(NAME, self.changed_at_ms.to_bytes(_INSTANT_BYTES, "big"), b"")
+    def to_gossip_record(self) -> GossipRecord:
+        """The time of the last change, as a gossip record to gossip to the other restored nodes."""
+        return GossipRecord(NAME, self.changed_at_ms.to_bytes(_INSTANT_BYTES, "big"), b"")
 
-    def gap_to_newest_backup_s(self, newest: Fact) -> float:
+    def gap_to_newest_backup_s(self, newest: GossipRecord) -> float:
         """Seconds from the start of this backup to the last write in the `newest` backup."""
         return (int.from_bytes(newest.version[:_INSTANT_BYTES], "big") - self.made_at_ms) / 1000

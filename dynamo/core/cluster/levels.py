@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from dynamo.core.cluster.facts import LEVEL, Fact
+from dynamo.core.cluster.gossip_records import LEVEL, GossipRecord
 from dynamo.errors import CodecError, LevelTooLow
 from dynamo.version import VERSION
 
@@ -81,20 +81,20 @@ class UpgradeStatus(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] = msgspec.field(default_factory=list)
 
 
-def level_fact(level: int) -> Fact:
-    """The cluster level as a gossiped fact. The higher level wins, so no vote is needed."""
-    return Fact(NAME, bytes([level]), b"")
+def level_gossip_record(level: int) -> GossipRecord:
+    """The cluster level as a gossip record. The higher level wins, so no vote is needed."""
+    return GossipRecord(NAME, bytes([level]), b"")
 
 
-def decode_level(fact: Fact) -> int:
-    """The inverse of `level_fact`.
+def decode_level(record: GossipRecord) -> int:
+    """The inverse of `level_gossip_record`.
 
     Raises:
-        CodecError: the fact does not contain a valid feature level.
+        CodecError: the gossip record does not contain a valid feature level.
     """
-    if fact.name != NAME or len(fact.version) != 1 or not fact.version[0]:
+    if record.name != NAME or len(record.version) != 1 or not record.version[0]:
         raise CodecError("feature level must be between 1 and 255")
-    return fact.version[0]
+    return record.version[0]
 
 
 def require_level(current: int, needed: int, feature: str) -> None:

@@ -19,7 +19,7 @@ from typing import Annotated
 import msgpack
 import msgspec
 
-from dynamo.core.cluster.facts import MEMBER, Fact
+from dynamo.core.cluster.gossip_records import MEMBER, GossipRecord
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.ids import Address, NodeId, is_node_id
 from dynamo.errors import CodecError
@@ -77,7 +77,7 @@ class MemberRecord:
     tokens: tuple[int, ...]
     start: bytes = b""
 
-    def to_fact(self) -> Fact:
+    def to_gossip_record(self) -> GossipRecord:
         """Encode the record for gossip. A removal's version is above those of all other states."""
         body: bytes = msgpack.packb(
             [
@@ -91,15 +91,17 @@ class MemberRecord:
                 self.start,
             ]
         )
-        return Fact(member_fact_name(self.node_id), _version(self.incarnation, self.state), body)
+        return GossipRecord(
+            member_gossip_record_name(self.node_id), _version(self.incarnation, self.state), body
+        )
 
     def as_removed(self) -> "MemberRecord":
         """The record after an operator removed this node."""
         return replace(self, state=MemberState.REMOVED)
 
 
-def member_fact_name(node_id: NodeId) -> bytes:
-    """The name of the fact that holds the record of `node_id`."""
+def member_gossip_record_name(node_id: NodeId) -> bytes:
+    """The name of the gossip record that holds the record of `node_id`."""
     return MEMBER + node_id.encode()
 
 
@@ -107,10 +109,10 @@ def _version(incarnation: int, state: MemberState) -> bytes:
     return bytes([state is MemberState.REMOVED]) + incarnation.to_bytes(6, "big")
 
 
-def can_be_superseded(fact: Fact) -> bool:
+def can_be_superseded(gossip_record: GossipRecord) -> bool:
     """Whether a record's incarnation is low enough to be raised later, or it is a removal."""
-    return fact.version < _version(INCARNATION_HEARD_MAX, MemberState.MEMBER) or (
-        fact.version >= _version(0, MemberState.REMOVED)
+    return gossip_record.version < _version(INCARNATION_HEARD_MAX, MemberState.MEMBER) or (
+        gossip_record.version >= _version(0, MemberState.REMOVED)
     )
 
 
@@ -131,18 +133,18 @@ class _PackedMember(msgspec.Struct, array_like=True, forbid_unknown_fields=True)
     start: Annotated[bytes, msgspec.Meta(max_length=START_BYTES)] = b""
 
 
-def decode_member(fact: Fact) -> MemberRecord:
-    """The record in a fact whose name begins with `MEMBER`.
+def decode_member(gossip_record: GossipRecord) -> MemberRecord:
+    """The record in a gossip record whose name begins with `MEMBER`.
 
     Raises:
         CodecError: malformed, above the limits, or the version does not match the body.
     """
     try:
-        node_id = fact.name[1:].decode("ascii")
-        body = msgspec.msgpack.decode(fact.body, type=_PackedMember)
+        node_id = gossip_record.name[1:].decode("ascii")
+        body = msgspec.msgpack.decode(gossip_record.body, type=_PackedMember)
     except (msgspec.DecodeError, UnicodeError) as error:
         raise CodecError(f"invalid member record: {error}") from error
-    if not is_node_id(node_id) or fact.version != _version(body.incarnation, body.state):
+    if not is_node_id(node_id) or gossip_record.version != _version(body.incarnation, body.state):
         raise CodecError(f"member record for {node_id!r} has an invalid name or version")
     fields = msgspec.structs.asdict(body)
     fields.update(node_id=node_id, rpc=Address(*body.rpc), http=Address(*body.http))

@@ -21,7 +21,7 @@ The rule
    learns the epoch and stores it on disk. A rejected request is sent to all nodes again
    (`node/peers/epochs.py`).
 3. Compare, then switch. M serves alone only after each of its nodes has been compared with each
-   node of O, with both aware of the move, and has received the data that it lacked
+   node of O, with both aware of the rebalance, and has received the data that it lacked
    (`node/streaming/new_replicas.py`).
 
 Why no read misses an acknowledged write, if R + W > N
@@ -33,12 +33,12 @@ afterwards and ends at stage b.
 * a and b are equal or adjacent: both requests had a quorum of the shared set, so some replica
   stored the write before it replied to the read. A replica that has dropped its copy knows a later
   epoch, and rejects the read.
-* b is later, and O was dropped in between: before M was decided, every node of O knew of the move,
-  and from then on rejected writes at stage {O}. The write was therefore accepted earlier. A node
-  lists its keys for M only after all earlier commits (`node/streaming/partition_inventory.py`), so
-  every node of M has the write.
-* a is later, and O was dropped in between: every node of O knew of the move before the read began,
-  and rejects reads at stage {O}, so the read cannot end at b.
+* b is later, and O was dropped in between: before M was decided, every node of O knew of the
+  rebalance, and from then on rejected writes at stage {O}. The write was therefore accepted
+  earlier. A node lists its keys for M only after all earlier commits
+  (`node/streaming/partition_inventory.py`), so every node of M has the write.
+* a is later, and O was dropped in between: every node of O knew of the rebalance before the read
+  began, and rejects reads at stage {O}, so the read cannot end at b.
 """
 
 import enum
@@ -50,7 +50,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from dynamo.core.cluster.facts import PLACEMENT, Fact
+from dynamo.core.cluster.gossip_records import PLACEMENT, GossipRecord
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount
 from dynamo.core.cluster.zones import FailureDomains, failure_domains_of
 from dynamo.core.ids import NodeId, is_node_id
@@ -58,7 +58,7 @@ from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import CodecError
 
 NAME: Final = PLACEMENT + b"ing"
-"""The name of the gossiped fact that holds the placement."""
+"""The name of the gossip record that holds the placement."""
 
 EPOCH_MAX: Final = 2**47
 WEIGHT_MAX: Final = 1000
@@ -148,7 +148,7 @@ class Placement:
         changed: for each partition, the epoch in which its replica sets last changed.
         counts: the replica counts of the buckets.
         resizing: the moving partitions whose old replica sets still use the former `n_val`s.
-        copies_done: how many new partition replicas of the current move are already serving.
+        copies_done: how many new partition replicas of the current rebalance are already serving.
         born_ms: when the cluster was founded; 0 if it began as a legacy token ring
             (`token_ring.py`).
         has_grown: whether the cluster has ever had a second member.
@@ -193,7 +193,7 @@ class Placement:
     @cached_property
     def staying_members(self) -> frozenset[NodeId]:
         """The members that are assigned partitions: they stay, and are not gateways."""
-        return frozenset(n for n, seat in self.members.items() if seat.takes_partitions)
+        return frozenset(n for n, member in self.members.items() if member.takes_partitions)
 
     @cached_property
     def failure_domains(self) -> Mapping[NodeId, FailureDomains]:
@@ -243,7 +243,9 @@ class Placement:
     @cached_property
     def departed_members(self) -> frozenset[NodeId]:
         """The members that are dead or have left."""
-        return frozenset(n for n, seat in self.members.items() if seat.state is PlacementRole.GONE)
+        return frozenset(
+            n for n, member in self.members.items() if member.state is PlacementRole.GONE
+        )
 
     @cached_property
     def target_replicas(self) -> Sequence[Replicas]:
@@ -294,17 +296,17 @@ class Placement:
         is_apart = self.members.keys().isdisjoint(other.members)
         return self.has_grown and other.born_ms != self.born_ms and is_apart
 
-    def to_fact(self) -> Fact:
-        """The placement as a fact for gossip.
+    def to_gossip_record(self) -> GossipRecord:
+        """The placement as a gossip record for gossip.
 
         A founding node that has lost its disk and cannot reach any peer founds a second cluster.
-        The fact's version ensures that the real cluster wins when the two meet: a cluster that has
-        ever had a second member takes precedence, and otherwise the older one does.
+        The record's version ensures that the real cluster wins when the two meet: a cluster that
+        has ever had a second member takes precedence, and otherwise the older one does.
         """
-        return self._fact
+        return self._gossip_record
 
     @cached_property
-    def _fact(self) -> Fact:
+    def _gossip_record(self) -> GossipRecord:
         numbers = {node: number for number, node in enumerate(sorted(self.members))}
         body = _PackedPlacement(
             members=sorted(self.members.items()),
@@ -319,12 +321,13 @@ class Placement:
             is_unit_chosen=self.is_unit_chosen,
         )
         version = _VERSION.pack(self.has_grown, _BORN_MS_MAX - self.born_ms, self.epoch)
-        # Omit trailing defaults: older formats lack them, and facts are compared by their bytes.
+        # Omit trailing defaults: older formats lack them, and gossip records are compared by their
+        # bytes.
         fields = list(msgspec.structs.astuple(body)[1:])
         while len(fields) > _REQUIRED_FIELDS and not fields[-1]:
             fields.pop()
-        seats = [(node, seat.msgpack_fields()) for node, seat in body.members]
-        return Fact(NAME, version, msgspec.msgpack.encode((seats, *fields)))
+        members = [(node, member.msgpack_fields()) for node, member in body.members]
+        return GossipRecord(NAME, version, msgspec.msgpack.encode((members, *fields)))
 
 
 def first_placement(
@@ -367,15 +370,15 @@ _REQUIRED_FIELDS: Final = _PackedPlacement.__struct_fields__.index("copies_done"
 
 
 @lru_cache(maxsize=4)  # each placement is decoded on receipt, and again once stored
-def decode_placement(fact: Fact) -> Placement:
-    """The inverse of `Placement.to_fact`.
+def decode_placement(record: GossipRecord) -> Placement:
+    """The inverse of `Placement.to_gossip_record`.
 
     Raises:
         CodecError: malformed, or above the limits.
     """
     try:
-        has_grown, age, epoch = _VERSION.unpack(fact.version)
-        body = msgspec.msgpack.decode(fact.body, type=_PackedPlacement)
+        has_grown, age, epoch = _VERSION.unpack(record.version)
+        body = msgspec.msgpack.decode(record.body, type=_PackedPlacement)
         node_at = [node for node, _ in body.members].__getitem__
         placement = Placement(
             epoch=epoch,
@@ -394,7 +397,7 @@ def decode_placement(fact: Fact) -> Placement:
         )
     except (struct.error, msgspec.DecodeError, IndexError, RecursionError, UnicodeError) as error:
         raise CodecError(f"invalid placement: {error}") from error
-    if not _is_consistent(placement) or placement.to_fact() != fact:
+    if not _is_consistent(placement) or placement.to_gossip_record() != record:
         raise CodecError("placement is internally inconsistent")
     return placement
 

@@ -39,8 +39,8 @@ class PreferenceList:
     """All nodes of the ring, in order of preference for one partition.
 
     Attributes:
-        primaries: the nodes that hold the partition, newcomers last. The first one owns it.
-        newcomers: the primaries that are still copying the partition. They do not coordinate
+        primaries: the nodes that hold the partition, joining replicas last. The first one owns it.
+        joining_replicas: the primaries that are still copying the partition. They do not coordinate
             writes.
         sets: while the partition moves, its old and new replicas (`core/quorums/requirements.py`).
         stand_ins: the other nodes, best first.
@@ -52,7 +52,7 @@ class PreferenceList:
     """
 
     primaries: tuple[NodeId, ...]
-    newcomers: tuple[NodeId, ...] = ()
+    joining_replicas: tuple[NodeId, ...] = ()
     sets: tuple[Set[NodeId], ...] = ()
     stand_ins: tuple[NodeId, ...]
     slots: tuple[Slot, ...]
@@ -108,8 +108,8 @@ class PreferenceList:
     ) -> list[QuorumRequirement]:
         """Everything that `needs`, which are given for `n` replicas, require of this partition.
 
-        They apply in each replica set of a move, in total, and in machines if quorums count those.
-        An error names the first one that is unmet, in that order.
+        They apply in each replica set of a rebalance, in total, and in machines if quorums count
+        those. An error names the first one that is unmet, in that order.
         """
         return [
             *require_in_each_replica_set(needs, n, self.sets, sloppy_slots),
@@ -214,4 +214,4 @@ class Route(Struct, frozen=True, gc=False):  # a Struct is cheap to create for e
 
     def can_coordinate(self, node: NodeId) -> bool:
         """Whether a node can coordinate a write: it is a primary in `slots`, and done copying."""
-        return (node, None) in self.slots and node not in self.preference.newcomers
+        return (node, None) in self.slots and node not in self.preference.joining_replicas

@@ -55,7 +55,7 @@ def unchanging_replica_counts(ns: Mapping[bytes, int]) -> Counts:
 
 
 def counts_during_resize(counts: Counts, n_vals: NVals) -> Counts:
-    """The new and former replica counts for a move that brings each bucket to its `n_val`."""
+    """The new and former replica counts for a rebalance that brings each bucket to its `n_val`."""
     known = {**unchanging_replica_counts(n_vals.initial), **counts}
     after = {
         prefix: ReplicaCount(lookup_by_bucket_or_type(n_vals.now, prefix) or count.n, count.n)

@@ -204,7 +204,7 @@ class Ring:
         machines_max = min(placement.quorum_machines_max, spanned)
         return PreferenceList(
             primaries=primaries,
-            newcomers=primaries[len(old) :],
+            joining_replicas=primaries[len(old) :],
             sets=() if is_settled else (frozenset(old), frozenset(new)),
             stand_ins=nodes[len(primaries) :],
             slots=tuple(Slot(node) for node in primaries),

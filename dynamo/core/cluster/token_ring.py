@@ -29,8 +29,8 @@ def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Pla
             owners.setdefault(token, member.node_id)  # the lower id wins a contested token
     if not owners:
         return None
-    seats = {member.node_id: PlacementMember(member.weight, member.zone) for member in members}
-    sites = failure_domains_of(seats)
+    placed = {member.node_id: PlacementMember(member.weight, member.zone) for member in members}
+    sites = failure_domains_of(placed)
     tokens = sorted(owners)
     replicas: list[Replicas] = []
     for index, token in enumerate(tokens):
@@ -38,4 +38,4 @@ def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Pla
         preferred = tuple(spread_over_domains(list(walk), sites.__getitem__)[:N_MAX])
         replicas += [preferred] * (token + 1 - len(replicas))
     replicas += [replicas[0]] * (partitions - len(replicas))
-    return first_placement(seats, replicas, born_ms=0)
+    return first_placement(placed, replicas, born_ms=0)

@@ -3,7 +3,7 @@
 A restore keeps the deletes that are later than its start, but only a tombstone has that time.
 Once it was collected, the key would look like one that was deleted earlier, and would be restored.
 
-The pause is a lease in one gossiped fact, so that an abandoned restore does not fill the disks.
+The pause is a lease in one gossip record, so that an abandoned restore does not fill the disks.
 Its version is the end of the pause, and its body is the start. Each request extends it.
 Every node obeys it, because the collector of a shared bucket may be in another region.
 """
@@ -11,7 +11,7 @@ Every node obeys it, because the collector of a shared bucket may be in another 
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from dynamo.core.cluster.facts import BACKUP, Fact
+from dynamo.core.cluster.gossip_records import BACKUP, GossipRecord
 
 _NAME: Final = BACKUP + b"holding tombstones"
 _TIME_BYTES: Final = 8
@@ -27,10 +27,10 @@ class TombstoneHold(NamedTuple):
     until_ms: int = 0
 
     @staticmethod
-    def read(get_fact: Callable[[bytes], Fact | None]) -> "TombstoneHold":
+    def read(get_gossip_record: Callable[[bytes], GossipRecord | None]) -> "TombstoneHold":
         """The hold that a node knows of; an empty interval if there has never been one."""
-        fact = get_fact(_NAME) or Fact(_NAME, b"", b"")
-        return TombstoneHold(int.from_bytes(fact.body), int.from_bytes(fact.version))
+        record = get_gossip_record(_NAME) or GossipRecord(_NAME, b"", b"")
+        return TombstoneHold(int.from_bytes(record.body), int.from_bytes(record.version))
 
     def is_active(self, now_ms: int) -> bool:
         """Whether collection is paused."""
@@ -49,6 +49,8 @@ class TombstoneHold(NamedTuple):
             return self
         return TombstoneHold(self.since_ms if self.is_active(now_ms) else now_ms, now_ms + HOLD_MS)
 
-    def to_fact(self) -> Fact:
-        """The hold as a fact to gossip."""
-        return Fact(_NAME, self.until_ms.to_bytes(_TIME_BYTES), self.since_ms.to_bytes(_TIME_BYTES))
+    def to_gossip_record(self) -> GossipRecord:
+        """The hold as a gossip record to gossip."""
+        return GossipRecord(
+            _NAME, self.until_ms.to_bytes(_TIME_BYTES), self.since_ms.to_bytes(_TIME_BYTES)
+        )

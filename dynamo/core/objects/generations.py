@@ -10,13 +10,14 @@ repair, session tokens and links need no rule for flushes. Generation 0 takes no
 
 Why it is correct
 =================
-A bucket's current generation is gossiped (a *fact*), and the highest wins. No step reads a clock.
+A bucket's current generation is a gossip record, and the highest wins. No step reads a
+clock.
 
 1. A flush is answered when a *flush quorum* has its generation on disk: enough nodes to overlap
    every read quorum and write quorum, and to be a majority of each key's replicas. A shared bucket
    needs one in each of its regions (`node/flush/flusher.py`).
 2. A node that gets a request for another generation than its own delays its reply until it has
-   exchanged facts with the sender (`node/flush/guard.py`).
+   exchanged records with the sender (`node/flush/guard.py`).
 3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
    coordinator knows of the flush, however long the coordinator was down.
 4. If a request's generation is flushed before the request ends, it is retried in the current one
@@ -29,8 +30,8 @@ A bucket's current generation is gossiped (a *fact*), and the highest wins. No s
    write. Concurrent flushes may take the same generation, and are then one flush.
 6. A generation begins only when a flush quorum has the one before. So a flush that has failed is
    at most one ahead, and can have no effect after a later one was answered.
-7. A node that copies a partition is told all generations as in 2. So moves and refills keep 1 true.
-   Until then, a node that lost its disk acknowledges a write only after it has asked enough
+7. A node that copies a partition is told all generations as in 2. So moves and rebuilds keep 1
+   true. Until then, a node that lost its disk acknowledges a write only after it has asked enough
    peers (`node/flush/lost_flushes.py`).
 8. A node drops the keys of a generation only when it has a later one on disk
    (`node/flush/sweeper.py`). No other node has to agree, since no client can reach
@@ -44,7 +45,7 @@ import struct
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from dynamo.core.cluster.facts import GENERATION, Fact
+from dynamo.core.cluster.gossip_records import GENERATION, GossipRecord
 from dynamo.core.ids import (
     GENERATION_MAX,
     Key,
@@ -56,7 +57,7 @@ from dynamo.core.ids import (
     is_within_one_bucket,
     key_tag,
 )
-from dynamo.core.regions.facts import RegionFacts
+from dynamo.core.regions.gossip_records import RegionGossipRecords
 from dynamo.errors import CodecError
 
 FLUSHED_BUCKETS_MAX: Final = 100_000
@@ -77,19 +78,19 @@ class Generation(NamedTuple):
     era: int
     number: int
 
-    def to_fact(self) -> Fact:
-        """Encode the generation as a fact to gossip."""
-        return Fact(GENERATION + self.bucket, _VERSION.pack(self.era, self.number), b"")
+    def to_gossip_record(self) -> GossipRecord:
+        """Encode the generation as a gossip record to gossip."""
+        return GossipRecord(GENERATION + self.bucket, _VERSION.pack(self.era, self.number), b"")
 
 
-def decode_generation(fact: Fact) -> Generation:
-    """The inverse of `Generation.to_fact`. Raises `CodecError` if the fact is malformed."""
-    kind = fact.name[:1]
-    bucket = fact.name[1:]
+def decode_generation(record: GossipRecord) -> Generation:
+    """The inverse of `Generation.to_gossip_record`. Raises `CodecError` if it is malformed."""
+    kind = record.name[:1]
+    bucket = record.name[1:]
     is_bucket = check_encoded_key(bucket + b"k")[1] == len(bucket)
-    if kind != GENERATION or not is_bucket or len(fact.version) != _VERSION.size or fact.body:
+    if kind != GENERATION or not is_bucket or len(record.version) != _VERSION.size or record.body:
         raise CodecError("invalid bucket generation record")
-    generation = Generation(bucket, *_VERSION.unpack(fact.version))
+    generation = Generation(bucket, *_VERSION.unpack(record.version))
     if generation.number > GENERATION_MAX:
         raise CodecError(f"bucket generation must be at most {GENERATION_MAX}")
     return generation
@@ -108,7 +109,9 @@ class GenerationRegistry:
         unswept: the buckets that may still have flushed keys on disk. The sweeper removes them.
     """
 
-    def __init__(self, regions: RegionFacts, group_separators: Mapping[bytes, bytes]) -> None:
+    def __init__(
+        self, regions: RegionGossipRecords, group_separators: Mapping[bytes, bytes]
+    ) -> None:
         """`group_separators` always has the separator of each grouped type, by the type's name."""
         self.known: dict[bytes, Generation] = {}
         self.changes = 0
@@ -122,29 +125,29 @@ class GenerationRegistry:
         # They are cached, since consecutive keys mostly share them.
         self._last_current_prefixes: tuple[bytes, ...] = ()
 
-    # -- facts -----------------------------------------------------------------------------------
+    # -- gossip records ----------------------------------------------------------------------------
 
-    def apply(self, fact: Fact) -> Fact:
+    def apply(self, record: GossipRecord) -> GossipRecord:
         """Apply a gossiped generation, and return the one now in force. Raises `CodecError`."""
-        heard = decode_generation(fact)
+        heard = decode_generation(record)
         self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
         self.changes += 1
         self._last_current_prefixes = ()
         self._update_unsaved(heard.bucket)
         self.unswept.add(heard.bucket)
-        return current.to_fact()
+        return current.to_gossip_record()
 
-    def load(self, fact: Fact) -> None:
+    def load(self, record: GossipRecord) -> None:
         """Load a stored generation, before the region config is known. Raises `CodecError`."""
-        stored = decode_generation(fact)
+        stored = decode_generation(record)
         self.known[stored.bucket] = self._stored[stored.bucket] = stored
         self.unswept.add(stored.bucket)
 
-    def record_fact_on_disk(self, fact: Fact) -> None:
-        """Note that a gossiped fact has reached the disk. Only generations are recorded."""
-        if fact.name[:1] == GENERATION:
-            self._stored[fact.name[1:]] = decode_generation(fact)
-            self._update_unsaved(fact.name[1:])
+    def record_gossip_record_on_disk(self, record: GossipRecord) -> None:
+        """Note that a gossip record has reached the disk. Only generations are recorded."""
+        if record.name[:1] == GENERATION:
+            self._stored[record.name[1:]] = decode_generation(record)
+            self._update_unsaved(record.name[1:])
 
     def _update_unsaved(self, bucket: bytes) -> None:
         if bucket not in self.known or self.is_generation_on_disk(bucket):
@@ -195,14 +198,14 @@ class GenerationRegistry:
         eras = [share.era for share in self._regions.region_config.entries.values()]
         return 1 + max([0, *eras, *(generation.era for generation in self.known.values())])
 
-    def generation_reset_facts(self) -> Iterator[Fact]:
-        """Yield a gossip fact that resets the generation to 0, for each bucket that needs one.
+    def generation_reset_gossip_records(self) -> Iterator[GossipRecord]:
+        """Yield a gossip record that resets the generation to 0, for each bucket that needs one.
 
         These are the buckets last flushed before this region began to share them (an earlier era).
         """
         for known in list(self.known.values()):
             if (first := self._first_generation(known.bucket)) > known:
-                yield first.to_fact()
+                yield first.to_gossip_record()
 
     # -- keys ------------------------------------------------------------------------------------
 

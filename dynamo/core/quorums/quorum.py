@@ -57,7 +57,7 @@ class ReadQuorum:
         basic_quorum: with `notfound_ok` off, fail once a majority of replicas lacks the key.
         notfound_ok: a "not found" reply counts towards the quorum.
         sloppy: stand-ins may replace unreachable primaries.
-        counts_refilling: if the quorum cannot be met otherwise, count replies from primaries that
+        counts_rebuilding: if the quorum cannot be met otherwise, count replies from primaries that
             may have lost data as if they came from stand-ins.
     """
 
@@ -68,7 +68,7 @@ class ReadQuorum:
     basic_quorum: bool = False
     notfound_ok: bool = True
     sloppy: bool = True
-    counts_refilling: bool = False
+    counts_rebuilding: bool = False
 
     @cached_property
     def required_acks(self) -> int:

@@ -138,8 +138,8 @@ def requirements_of(
 ) -> Sequence[QuorumRequirement]:
     """All quorum requirements of a request to the nodes in `slots`.
 
-    During a move, they apply in each replica set and to both sets together. `node_confirms` also
-    counts distinct machines, and every other requirement does so up to `machines_max`.
+    During a rebalance, they apply in each replica set and to both sets together. `node_confirms`
+    also counts distinct machines, and every other requirement does so up to `machines_max`.
     """
     requirements = node_requirements(quorum)
     if sets:

@@ -167,7 +167,8 @@ class Tally:
     def record_no_stand_in(self, primary: NodeId) -> None:
         """Record that a write has no stand-in for `primary`, which has failed or is late.
 
-        During a move, a sloppy quorum then needs no more than if that primary were unreachable.
+        During a rebalance, a sloppy quorum then needs no more than if that primary were
+        unreachable.
         """
         self._slots = [
             (node, stands_in_for)
@@ -193,8 +194,8 @@ class ReadTally(Tally):
     slow primary that has the newest value.
 
     With `notfound_ok` off, "not found" does not count if it comes from an *authoritative* replica.
-    These are normally all replicas, but during a move only the old set: the new replicas are still
-    copying, so a key that is missing there proves nothing. Even so, the old set alone cannot
+    These are normally all replicas, but during a rebalance only the old set: the new replicas are
+    still copying, so a key that is missing there proves nothing. Even so, the old set alone cannot
     declare a key missing, because the new set may have writes that it lacks.
     """
 
@@ -280,7 +281,7 @@ class ReadTally(Tally):
     def _has_uncounted_not_found(self) -> bool:
         """Whether a "not found" was not counted (`notfound_ok` is off), and no replica failed.
 
-        During a move, only the old replica set is considered.
+        During a rebalance, only the old replica set is considered.
         """
         return bool(self._not_found()) and not self._authoritative(self._failed)
 

@@ -17,13 +17,16 @@ from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.lanes import Alignment, can_align, default_alignment
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, estimate_replica_bytes
 from dynamo.core.rebalancing.next_placement import (
     has_avoidable_shared_machine,
     has_too_few_staying_members,
     with_enough_staying_members,
 )
 from dynamo.core.rebalancing.quorum_unit import UnitName, switched_placement
+from dynamo.core.rebalancing.rebalance_progress import (
+    ClusterRebalanceProgress,
+    estimate_replica_bytes,
+)
 from dynamo.core.rebalancing.report import node_shares_of, partitions_without_live_copy
 from dynamo.core.rebalancing.shared_disks import shared_disk_shortages
 from dynamo.core.rebalancing.votes import voters_needed
@@ -71,7 +74,7 @@ class CommitPlanRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     plan: str
 
 
-def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -> Placement:
+def planned_placement(changes: MembershipChanges, survey: ClusterRebalanceProgress) -> Placement:
     """Compute the next placement, which starts to apply these changes.
 
     Raises:
@@ -111,7 +114,7 @@ def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -
     return after
 
 
-def check_voter_quorum(survey: ClusterMoveProgress) -> None:
+def check_voter_quorum(survey: ClusterRebalanceProgress) -> None:
     """Check that enough voters are reachable to agree on the next placement.
 
     Raises:
@@ -136,7 +139,7 @@ def check_voter_quorum(survey: ClusterMoveProgress) -> None:
         raise BadRequest("the cluster has not agreed on its initial placement yet: try again")
 
 
-def _check_names(changes: MembershipChanges, survey: ClusterMoveProgress) -> None:
+def _check_names(changes: MembershipChanges, survey: ClusterRebalanceProgress) -> None:
     if same := [old for old, new in changes.replace.items() if old == new]:
         raise BadRequest(
             f"no plan is needed to replace {same[0]:.64} with itself: start it with an empty data"
@@ -164,7 +167,7 @@ def _check_names(changes: MembershipChanges, survey: ClusterMoveProgress) -> Non
 
 
 def _members_after(
-    changes: MembershipChanges, survey: ClusterMoveProgress, dead: set[NodeId]
+    changes: MembershipChanges, survey: ClusterRebalanceProgress, dead: set[NodeId]
 ) -> dict[NodeId, PlacementMember]:
     members = survey.members
     n = survey.placement.n_max
@@ -196,7 +199,7 @@ def _members_after(
     if dead and not changes.leave:
         members = with_enough_staying_members(members, survey.placement)
     if has_too_few_staying_members(members, survey.placement):
-        left = sum(seat.takes_partitions for seat in members.values())
+        left = sum(member.takes_partitions for member in members.values())
         or_else = (
             ". If a node only lost its disk, no plan is needed: start it with an empty data"
             " directory"
@@ -228,7 +231,7 @@ def _only_replaces(
 
 
 def _check_alignable(members: Mapping[NodeId, PlacementMember], n: int) -> None:
-    staying = {node: seat for node, seat in members.items() if seat.takes_partitions}
+    staying = {node: member for node, member in members.items() if member.takes_partitions}
     sites = list(failure_domains_of(staying).values())
     machines = len(set(sites))
     if machines == len(sites):
@@ -243,7 +246,7 @@ def _check_alignable(members: Mapping[NodeId, PlacementMember], n: int) -> None:
         )
 
 
-def _check_loss(after: Placement, survey: ClusterMoveProgress, accepted: int) -> None:
+def _check_loss(after: Placement, survey: ClusterRebalanceProgress, accepted: int) -> None:
     lost = partitions_without_live_copy(after, survey.progress_by_node)
     if lost and lost != accepted:
         raise BadRequest(
@@ -253,7 +256,7 @@ def _check_loss(after: Placement, survey: ClusterMoveProgress, accepted: int) ->
         )
 
 
-def _check_free_space(after: Placement, survey: ClusterMoveProgress) -> None:
+def _check_free_space(after: Placement, survey: ClusterRebalanceProgress) -> None:
     for load in node_shares_of(after, survey.progress_by_node):
         if load.room_bytes is not None and load.incoming_bytes > load.room_bytes:
             raise BadRequest(

@@ -19,7 +19,7 @@ from typing import Final
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.cluster.zones import FailureDomains, spread_over_domains
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
+from dynamo.core.rebalancing.rebalance_progress import ClusterRebalanceProgress
 
 Lane = frozenset[int]
 """The partitions that a node prefers."""
@@ -41,7 +41,7 @@ class Alignment(enum.Enum):
     """All of them, even if most of the data has to move."""
 
 
-def default_alignment(survey: ClusterMoveProgress) -> Alignment:
+def default_alignment(survey: ClusterRebalanceProgress) -> Alignment:
     """The alignment of a rebalance for which no operator has requested one.
 
     While copies share machines, aligning also moves data between existing nodes. That happens only

@@ -14,17 +14,17 @@ from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.lanes import default_alignment
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, SpreadStage
 from dynamo.core.rebalancing.quorum_unit import (
     have_all_reached,
     is_due_to_count_machines,
     with_quorum_unit,
 )
+from dynamo.core.rebalancing.rebalance_progress import ClusterRebalanceProgress, SpreadStage
 from dynamo.core.rebalancing.waves import WAVE_BYTES_MAX, split_into_waves
 
 
 def next_automatic_placement(
-    survey: ClusterMoveProgress,
+    survey: ClusterRebalanceProgress,
     n_vals: NVals,
     *,
     may_admit: bool,
@@ -62,7 +62,7 @@ def next_automatic_placement(
 
 
 def _next_placement(
-    survey: ClusterMoveProgress,
+    survey: ClusterRebalanceProgress,
     n_vals: NVals,
     overdue: Collection[NodeId],
     *,
@@ -136,10 +136,10 @@ def with_enough_staying_members(
     if len(_staying_nodes(members)) >= placement.n_max:
         return members
     needed = {**members}
-    for node, seat in members.items():
-        weight = seat.weight or int(node in placement.voters)
-        if weight and seat.state in (PlacementRole.STAYS, PlacementRole.LEAVES):
-            needed[node] = seat._replace(state=PlacementRole.STAYS, weight=weight)
+    for node, member in members.items():
+        weight = member.weight or int(node in placement.voters)
+        if weight and member.state in (PlacementRole.STAYS, PlacementRole.LEAVES):
+            needed[node] = member._replace(state=PlacementRole.STAYS, weight=weight)
     return needed
 
 
@@ -155,7 +155,7 @@ def has_avoidable_shared_machine(
 ) -> bool:
     """Whether a machine gets a second replica of a partition before each machine has one."""
     sites = failure_domains_of(
-        {node: seat for node, seat in members.items() if seat.takes_partitions}
+        {node: member for node, member in members.items() if member.takes_partitions}
     )
     machines = len(set(sites.values()))
     return machines < len(sites) and any(
@@ -177,4 +177,4 @@ def _is_misassigned(placement: Placement, members: dict[NodeId, PlacementMember]
 
 
 def _staying_nodes(members: dict[NodeId, PlacementMember]) -> set[NodeId]:
-    return {node for node, seat in members.items() if seat.takes_partitions}
+    return {node for node, member in members.items() if member.takes_partitions}

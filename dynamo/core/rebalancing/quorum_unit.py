@@ -38,7 +38,7 @@ from typing import Literal
 
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, SpreadStage
+from dynamo.core.rebalancing.rebalance_progress import ClusterRebalanceProgress, SpreadStage
 
 UnitName = Literal["node", "machine"]
 
@@ -77,7 +77,7 @@ def with_justified_unit(now: Placement, after: Placement) -> Placement:
     return after
 
 
-def is_due_to_count_machines(survey: ClusterMoveProgress) -> bool:
+def is_due_to_count_machines(survey: ClusterRebalanceProgress) -> bool:
     """Whether quorums count nodes although neither a command nor any member's setting asks for it.
 
     Every member must respond, because the setting of a silent one is unknown.
@@ -92,7 +92,7 @@ def is_due_to_count_machines(survey: ClusterMoveProgress) -> bool:
 
 
 def have_all_reached(
-    survey: ClusterMoveProgress, stage: SpreadStage, others: Set[NodeId] = frozenset()
+    survey: ClusterRebalanceProgress, stage: SpreadStage, others: Set[NodeId] = frozenset()
 ) -> bool:
     """Whether all members, and the `others`, report `stage` or a later one in the current epoch."""
     reached = {
@@ -117,7 +117,7 @@ def sources_to_compare(placement: Placement, node: NodeId) -> Iterator[tuple[int
 
 
 def nodes_blocking_node_quorums(
-    survey: ClusterMoveProgress, *, since_epoch: int, copies_max: int, has_flushed: bool
+    survey: ClusterRebalanceProgress, *, since_epoch: int, copies_max: int, has_flushed: bool
 ) -> set[NodeId]:
     """The members that must catch up before requests may count nodes again.
 
@@ -142,5 +142,5 @@ def nodes_blocking_node_quorums(
     return uninformed
 
 
-def _live_members(survey: ClusterMoveProgress) -> set[NodeId]:
+def _live_members(survey: ClusterRebalanceProgress) -> set[NodeId]:
     return survey.placement.members.keys() - survey.placement.departed_members - survey.removed

@@ -1,4 +1,4 @@
-"""Reports for operators: the preview of a membership change, and the progress of a move.
+"""Reports for operators: the preview of a membership change, and the progress of a rebalance.
 
 A *copy* is one replica of one partition: 256 partitions with N=3 are 768 copies. Sizes are
 estimates that assume that all copies are the same size.
@@ -15,16 +15,16 @@ from dynamo.core.cluster.placement import Placement, PlacementRole, QuorumUnit
 from dynamo.core.cluster.zones import FailureDomains
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
-from dynamo.core.rebalancing.move_progress import (
-    ClusterMoveProgress,
-    MoveProgress,
-    copy_sources_of,
-    estimate_replica_bytes,
-    median_copy_bytes_per_s,
-)
 from dynamo.core.rebalancing.next_placement import (
     has_too_few_staying_members,
     with_enough_staying_members,
+)
+from dynamo.core.rebalancing.rebalance_progress import (
+    ClusterRebalanceProgress,
+    RebalanceProgress,
+    copy_sources_of,
+    estimate_replica_bytes,
+    median_copy_bytes_per_s,
 )
 from dynamo.core.rebalancing.votes import voters_needed
 
@@ -178,8 +178,10 @@ class PlanPreview(msgspec.Struct, frozen=True, kw_only=True):
     is_pace_measured: bool = False
 
 
-def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> MoveStatus:
-    """Summarize the progress of the current move."""
+def rebalance_status_of(
+    survey: ClusterRebalanceProgress, *, resize_due: bool = False
+) -> MoveStatus:
+    """Summarize the progress of the current rebalance."""
     placement = survey.placement
     told = survey.progress_by_node
     behind = {
@@ -197,7 +199,9 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
     is_steady = left and not any(wait.partitions for wait in waits) and all(paces_s.values())
     reached = len(placement.voters & told.keys())
     majority = voters_needed(placement, told.keys())
-    paused = [node for node, seat in placement.members.items() if seat.state is PlacementRole.WAITS]
+    paused = [
+        node for node, member in placement.members.items() if member.state is PlacementRole.WAITS
+    ]
     return MoveStatus(
         epoch=placement.epoch,
         copies=sum(map(len, placement.target_replicas)),
@@ -206,7 +210,9 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
         bytes_left=left.total() * each_bytes,
         left_s=round(max(left[node] * paces_s[node] for node in left), 1) if is_steady else None,
         waiting=sorted([*survey.non_members, *paused]),
-        waiting_machines={node: seat.machine or node for node, seat in survey.non_members.items()},
+        waiting_machines={
+            node: member.machine or node for node, member in survey.non_members.items()
+        },
         waits=waits,
         majority=Majority(
             needed=min(majority, reached)
@@ -216,7 +222,8 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
         ),
         zones_shared=_zones_shared(placement),
         moves=[
-            _describe_move(placement, partition, len(nodes)) for partition, nodes in behind.items()
+            _describe_rebalance(placement, partition, len(nodes))
+            for partition, nodes in behind.items()
         ],
         nodes=_expected_loads(survey),
         resize_due=resize_due,
@@ -227,16 +234,18 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
     )
 
 
-def _needs_removal(survey: ClusterMoveProgress, silent: Set[NodeId]) -> bool:
+def _needs_removal(survey: ClusterRebalanceProgress, silent: Set[NodeId]) -> bool:
     """Whether `changes.py` would reject a plan that declares these members dead."""
     if not silent:
         return False
-    members = {node: seat for node, seat in survey.members.items() if node not in silent}
+    members = {node: member for node, member in survey.members.items() if node not in silent}
     members = with_enough_staying_members(members, survey.placement)
     return not survey.has_voter_quorum or has_too_few_staying_members(members, survey.placement)
 
 
-def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> PlanPreview:
+def preview_of(
+    plan: str, after: Placement, told: Mapping[NodeId, RebalanceProgress]
+) -> PlanPreview:
     """The preview of a plan whose resulting placement is `after`."""
     incoming = _incoming_counts(after)
     each_bytes = estimate_replica_bytes(after, told)
@@ -256,8 +265,10 @@ def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress])
     )
 
 
-def node_shares_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[NodeShare]:
-    """Each member's copies and bytes, now and after the move."""
+def node_shares_of(
+    placement: Placement, told: Mapping[NodeId, RebalanceProgress]
+) -> list[NodeShare]:
+    """Each member's copies and bytes, now and after the rebalance."""
     now = Counter(node for nodes in placement.replicas for node in nodes)
     then = Counter(node for nodes in placement.target_replicas for node in nodes)
     incoming = _incoming_counts(placement)
@@ -268,9 +279,9 @@ def node_shares_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) ->
         NodeShare(
             node=node,
             zone=placement.failure_domains[node].zone,
-            machine=seat.machine,
-            weight=seat.weight,
-            state="joining" if node in placement.joining_members else _STATES[seat.state],
+            machine=member.machine,
+            weight=member.weight,
+            state="joining" if node in placement.joining_members else _STATES[member.state],
             copies_now=now[node],
             copies_then=then[node],
             bytes_now=told[node].held_bytes if node in told else None,
@@ -280,31 +291,35 @@ def node_shares_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) ->
             last_copies=last[node],
             refills=node in told and told[node].refills,
         )
-        for node, seat in sorted(placement.members.items())
-        if seat.state is not PlacementRole.GONE or now[node]
+        for node, member in sorted(placement.members.items())
+        if member.state is not PlacementRole.GONE or now[node]
     ]
 
 
-def partitions_without_live_copy(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
+def partitions_without_live_copy(
+    placement: Placement, told: Mapping[NodeId, RebalanceProgress]
+) -> int:
     """The number of partitions in which only dead members are known to have some keys."""
     return sum(
         bool(nodes) and nodes <= placement.departed_members for nodes in _holders(placement, told)
     )
 
 
-def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[set[NodeId]]:
+def _holders(placement: Placement, told: Mapping[NodeId, RebalanceProgress]) -> list[set[NodeId]]:
     """For each partition, the nodes that hold its keys with the lowest `n_val`.
 
     Nodes that are rebuilding a lost disk are omitted. If none is left, the next `n_val` is used.
     """
-    refilling = {node for node, progress in told.items() if progress.refills}
+    rebuilding = {node for node, progress in told.items() if progress.refills}
     return [
-        next((left for n in placement.n_vals_in_use if (left := set(nodes[:n]) - refilling)), set())
+        next(
+            (left for n in placement.n_vals_in_use if (left := set(nodes[:n]) - rebuilding)), set()
+        )
         for nodes in placement.replicas
     ]
 
 
-def _expected_loads(survey: ClusterMoveProgress) -> list[NodeShare]:
+def _expected_loads(survey: ClusterRebalanceProgress) -> list[NodeShare]:
     """`node_shares_of`, including the arrivals and removals that are not in the placement yet."""
     arriving = survey.admissible_nodes
     members = {**survey.placement.members}
@@ -322,7 +337,7 @@ def _incoming_counts(placement: Placement) -> Counter[NodeId]:
     return Counter(node for p in placement.targets for node in placement.incoming_replicas(p))
 
 
-def _describe_move(placement: Placement, partition: int, behind: int) -> Move:
+def _describe_rebalance(placement: Placement, partition: int, behind: int) -> Move:
     new = placement.targets[partition]
     return Move(
         partition=partition,
@@ -333,7 +348,9 @@ def _describe_move(placement: Placement, partition: int, behind: int) -> Move:
     )
 
 
-def _waits(survey: ClusterMoveProgress, behind: Mapping[int, list[NodeId]]) -> list[MoveBlocker]:
+def _waits(
+    survey: ClusterRebalanceProgress, behind: Mapping[int, list[NodeId]]
+) -> list[MoveBlocker]:
     held_up = Counter[NodeId]()
     reasons = dict[NodeId, str]()
     for partition, nodes in behind.items():
@@ -361,7 +378,7 @@ def _waits(survey: ClusterMoveProgress, behind: Mapping[int, list[NodeId]]) -> l
 
 
 def _obstacles(
-    survey: ClusterMoveProgress, partition: int, behind: list[NodeId]
+    survey: ClusterRebalanceProgress, partition: int, behind: list[NodeId]
 ) -> dict[NodeId, str]:
     """The nodes that block a partition's move, each with the reason."""
     told = survey.progress_by_node
@@ -389,7 +406,7 @@ def _zones_shared(placement: Placement) -> list[int]:
     ]
 
 
-def _risks(after: Placement, told: Mapping[NodeId, MoveProgress]) -> list[str]:
+def _risks(after: Placement, told: Mapping[NodeId, RebalanceProgress]) -> list[str]:
     risks = []
     if dead := after.departed_members & after.voters:
         names = ", ".join(sorted(dead))

@@ -6,7 +6,7 @@
 
 O is a partition's old replica set, and M its new one. A partition that is queued for its move
 (`waves.py`) is still {O}. Every step keeps one of the sets of each partition, which the proof in
-`core/cluster/placement.py` needs. Reordering a partition's nodes also counts as a move, since
+`core/cluster/placement.py` needs. Reordering a partition's nodes also counts as a rebalance, since
 buckets with fewer replicas use only the first ones.
 """
 
@@ -171,12 +171,12 @@ def abort_moves(placement: Placement) -> Placement:
     gateway that still serves a partition gets the lowest weight.
     """
     members = dict(placement.members)
-    for node, seat in placement.members.items():
-        if seat.state is PlacementRole.LEAVES and node in placement.voters:
-            members[node] = seat._replace(state=PlacementRole.STAYS)
+    for node, member in placement.members.items():
+        if member.state is PlacementRole.LEAVES and node in placement.voters:
+            members[node] = member._replace(state=PlacementRole.STAYS)
         elif node in placement.joining_members:
-            members[node] = seat._replace(state=PlacementRole.WAITS)
-        if not seat.weight and node in placement.voters:
+            members[node] = member._replace(state=PlacementRole.WAITS)
+        if not member.weight and node in placement.voters:
             members[node] = members[node]._replace(weight=1)
     return begin_moves(
         placement, members, [nodes[: placement.n_max] for nodes in placement.replicas]
@@ -185,7 +185,7 @@ def abort_moves(placement: Placement) -> Placement:
 
 def _member_loads(members: Members) -> dict[NodeId, MemberWeightAndDomains]:
     return {
-        node: MemberWeightAndDomains(seat.weight, seat.zone, seat.machine)
-        for node, seat in members.items()
-        if seat.takes_partitions
+        node: MemberWeightAndDomains(member.weight, member.zone, member.machine)
+        for node, member in members.items()
+        if member.takes_partitions
     }

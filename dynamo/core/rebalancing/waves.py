@@ -18,15 +18,15 @@ from typing import Final
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
-from dynamo.core.rebalancing.move_progress import (
-    ClusterMoveProgress,
-    MoveProgress,
+from dynamo.core.rebalancing.rebalance_progress import (
+    ClusterRebalanceProgress,
+    RebalanceProgress,
     copy_sources_of,
     estimate_replica_bytes,
 )
 
 WAVE_BYTES_MAX: Final = 128 * 2**20
-"""The maximum amount of data that one node copies in one wave of a move.
+"""The maximum amount of data that one node copies in one wave of a rebalance.
 
 Each wave needs a new epoch, and copying this much takes longer than agreeing on one, even on an
 idle node.
@@ -40,7 +40,9 @@ copies wait for the next epoch.
 """
 
 
-def split_into_waves(after: Placement, survey: ClusterMoveProgress, bytes_max: int) -> Placement:
+def split_into_waves(
+    after: Placement, survey: ClusterRebalanceProgress, bytes_max: int
+) -> Placement:
     """Queue the partition moves in `after` that exceed the current wave or must wait for chunks.
 
     Partitions that cannot be copied now form a separate wave, so they do not block the others.
@@ -78,7 +80,7 @@ def split_into_waves(after: Placement, survey: ClusterMoveProgress, bytes_max: i
 
 
 def _can_finish_move(
-    placement: Placement, partition: int, told: Mapping[NodeId, MoveProgress]
+    placement: Placement, partition: int, told: Mapping[NodeId, RebalanceProgress]
 ) -> bool:
     """Whether a partition's move can finish now: each new replica reaches each old one."""
     old = set(copy_sources_of(placement, partition))
@@ -87,7 +89,7 @@ def _can_finish_move(
     )
 
 
-def _awaits_chunks(after: Placement, partition: int, survey: ClusterMoveProgress) -> bool:
+def _awaits_chunks(after: Placement, partition: int, survey: ClusterRebalanceProgress) -> bool:
     """Whether a partition's move should wait until its new replicas have its chunks."""
     before = survey.placement
     told = survey.progress_by_node

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dynamo.core.cluster.facts import REGIONS, Fact
+from dynamo.core.cluster.gossip_records import REGIONS, GossipRecord
 from dynamo.core.regions.changes import other_region_id
 from dynamo.core.regions.region_config import (
     REGIONS_MAX,
@@ -22,7 +22,7 @@ from dynamo.errors import BadRequest
 
 CHANNELS: Final = REGIONS + b"channels/"
 
-_KNOWN_MAX: Final = 256  # the most prefixes ever shared; unshared ones keep their facts
+_KNOWN_MAX: Final = 256  # the most prefixes ever shared; unshared ones keep their gossip records
 
 
 class ChannelSharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -44,11 +44,11 @@ class SharedChannels:
         self._versions: dict[bytes, int] = {}
         self._others: dict[bytes, tuple[RegionId, ...]] = {}
 
-    def apply(self, fact: Fact) -> None:
+    def apply(self, gossip_record: GossipRecord) -> None:
         """Apply the gossiped list of regions for one prefix. Raises `CodecError` if malformed."""
-        prefix = fact.name.removeprefix(CHANNELS)
-        self._others[prefix] = decode_region_record(fact.body, tuple[RegionId, ...])
-        self._versions[prefix] = int.from_bytes(fact.version)
+        prefix = gossip_record.name.removeprefix(CHANNELS)
+        self._others[prefix] = decode_region_record(gossip_record.body, tuple[RegionId, ...])
+        self._versions[prefix] = int.from_bytes(gossip_record.version)
 
     def regions_by_prefix(self, region_config: RegionConfig) -> dict[bytes, list[RegionId]]:
         """The prefixes that are shared, each with its other regions, linked or paused."""
@@ -69,8 +69,10 @@ class SharedChannels:
         """The prefixes of the channels that are shared with a region."""
         return tuple(prefix for prefix, others in self._others.items() if region in others)
 
-    def change_fact(self, region_config: RegionConfig, asked: ChannelSharing) -> Fact:
-        """The fact to gossip that shares or unshares a prefix. Raises `BadRequest` if invalid."""
+    def change_gossip_record(
+        self, region_config: RegionConfig, asked: ChannelSharing
+    ) -> GossipRecord:
+        """The record to gossip that shares or unshares a prefix. Raises `BadRequest` if invalid."""
         prefix = asked.prefix.encode()
         shares = self.regions_by_prefix(region_config)
         if not asked.among and prefix not in shares:
@@ -102,4 +104,4 @@ class SharedChannels:
             }
         )
         version = self._versions.get(prefix, 0) + 1
-        return Fact(CHANNELS + prefix, version.to_bytes(8), msgspec.msgpack.encode(others))
+        return GossipRecord(CHANNELS + prefix, version.to_bytes(8), msgspec.msgpack.encode(others))

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.cluster.facts import REGIONS, Fact
+from dynamo.core.cluster.gossip_records import REGIONS, GossipRecord
 from dynamo.core.regions.region_config import RegionConfig, RegionId, decode_region_record
 
 FENCE: Final = REGIONS + b"fence/"
@@ -44,13 +44,13 @@ class FenceRegistry:
     def __init__(self) -> None:
         self._fences: dict[bytes, Fence] = {}
 
-    def apply(self, fact: Fact) -> None:
-        """Apply a fact whose name begins with `FENCE`.
+    def apply(self, record: GossipRecord) -> None:
+        """Apply a gossip record whose name begins with `FENCE`.
 
         Raises:
             CodecError: it is malformed.
         """
-        self._fences[fact.name] = decode_region_record(fact.body, Fence)
+        self._fences[record.name] = decode_region_record(record.body, Fence)
 
     @property
     def prefixes_fenced_by_restore(self) -> dict[bytes, str]:
@@ -82,12 +82,12 @@ class FenceRegistry:
                 )
         return found
 
-    def fence_facts_after_restore(self, original: RegionConfig) -> list[Fact]:
-        """The facts to gossip so that a backup or clone refuses clients of formerly shared buckets.
+    def fence_gossip_records_after_restore(self, original: RegionConfig) -> list[GossipRecord]:
+        """The records that make a backup or clone refuse the clients of formerly shared buckets.
 
         `original` is the region config of the cluster that it was copied from.
         """
-        facts = []
+        gossip_records = []
         for share in original.shares.values():
             if others := ", ".join(map(original.name_of, original.other_regions_of(share))):
                 reason = (
@@ -95,23 +95,23 @@ class FenceRegistry:
                     f" {original.name}, which shared it with {others}. Redirect its clients there,"
                     " or continue independently with `dynamo region unshare` here"
                 )
-                facts.append(self._change_fact(_RESTORED + share.prefix, reason))
-        return facts
+                gossip_records.append(self._change_gossip_record(_RESTORED + share.prefix, reason))
+        return gossip_records
 
-    def lift_restore_fence_fact(self, prefix: bytes) -> Fact:
-        """The fact to gossip so that a backup or clone serves the keys with `prefix` again."""
-        return self._change_fact(_RESTORED + prefix, "")
+    def lift_restore_fence_gossip_record(self, prefix: bytes) -> GossipRecord:
+        """The record to gossip so that a backup or clone serves the keys with `prefix` again."""
+        return self._change_gossip_record(_RESTORED + prefix, "")
 
-    def refusal_fact(self, region: RegionId, reason: str) -> Fact:
-        """The fact to gossip when the other `region` permanently refuses this one.
+    def refusal_gossip_record(self, region: RegionId, reason: str) -> GossipRecord:
+        """The gossip record to gossip when the other `region` permanently refuses this one.
 
         An empty `reason` takes that back, so the buckets shared with it are served again.
         """
-        return self._change_fact(_REFUSED + region.encode(), reason)
+        return self._change_gossip_record(_REFUSED + region.encode(), reason)
 
-    def _change_fact(self, name: bytes, reason: str) -> Fact:
+    def _change_gossip_record(self, name: bytes, reason: str) -> GossipRecord:
         fence = Fence(self._fences.get(name, Fence()).version + 1, reason)
-        return Fact(name, fence.version.to_bytes(8), msgspec.msgpack.encode(fence))
+        return GossipRecord(name, fence.version.to_bytes(8), msgspec.msgpack.encode(fence))
 
 
 def without_bucket_name(message: str) -> str:

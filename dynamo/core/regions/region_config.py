@@ -4,7 +4,7 @@ Each region has a config of its own, which only its own operators change. So no 
 another one share a bucket. Two region configs agree on a share if both give it the same
 `share_settings_hash`.
 
-The region config is one gossiped fact. Its entries only ever advance, also in a merge, so a region
+The region config is one gossip record. Its entries only ever advance, also in a merge, so a region
 config that was changed never equals an earlier one.
 """
 
@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_PREFIX
-from dynamo.core.cluster.facts import REGIONS, Fact
+from dynamo.core.cluster.gossip_records import REGIONS, GossipRecord
 from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import CodecError
@@ -280,9 +280,9 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         """The region config with a new or changed share."""
         return replace(self, entries={**self.entries, share.prefix.hex(): share})
 
-    def to_fact(self) -> Fact:
+    def to_gossip_record(self) -> GossipRecord:
         """The region config for gossip."""
-        return Fact(NAME, b"", _encode(self))
+        return GossipRecord(NAME, b"", _encode(self))
 
 
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode

@@ -20,11 +20,16 @@ _WRITES_MIN: Final = 20
 def slow_disk_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report the slow disks of slow nodes, and disks that are much slower than the others."""
     delays_ms = {
-        node: vitals.disk_delay_ms for node, vitals in seen.vitals.items() if vitals.disk_delay_ms
+        node: local_health.disk_delay_ms
+        for node, local_health in seen.vitals.items()
+        if local_health.disk_delay_ms
     }
     suspects = {node.node for node in seen.situation.nodes if node.is_lagging or is_slow(node)}
-    if seen.sum_over_nodes(lambda vitals: vitals.current_counts.node_puts) >= _WRITES_MIN:
-        usual_ms = median_low(vitals.disk_delay_ms for vitals in seen.vitals.values())
+    if (
+        seen.sum_over_nodes(lambda local_health: local_health.current_counts.node_puts)
+        >= _WRITES_MIN
+    ):
+        usual_ms = median_low(local_health.disk_delay_ms for local_health in seen.vitals.values())
         suspects |= {node for node in delays_ms if delays_ms[node] > DELAY_RATIO_MAX * usual_ms}
     if slow := {node for node in suspects if delays_ms.get(node, 0) > NOTABLE_DELAY_MS}:
         yield Finding(
@@ -39,11 +44,13 @@ def slow_disk_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 def slow_link_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report long round trips, except those of nodes that are too busy to respond promptly."""
-    busy = seen.nodes_where(lambda vitals: vitals.is_saturated or vitals.current_counts.http_shed)
+    busy = seen.nodes_where(
+        lambda local_health: local_health.is_saturated or local_health.current_counts.http_shed
+    )
     round_trips_ms = {
         (node, peer): round_trip_ms
-        for node, vitals in seen.vitals.items()
-        for peer, round_trip_ms in vitals.slow_round_trips_ms.items()
+        for node, local_health in seen.vitals.items()
+        for peer, round_trip_ms in local_health.slow_round_trips_ms.items()
         if busy.isdisjoint((node, peer))
     }
     if round_trips_ms:

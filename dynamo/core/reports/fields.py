@@ -17,7 +17,7 @@ Amount = Annotated[float, Meta(ge=0, le=1e18)]
 """Numbers that peers send have bounds, so that sums and ratios of them are finite."""
 
 Digest = Annotated[str, Meta(pattern="^[0-9a-f]+$")]
-OpinionName = Annotated[str, Meta(extra_json_schema={"enum": ["up", "suspect", "down"]})]
+PeerStatusName = Annotated[str, Meta(extra_json_schema={"enum": ["up", "suspect", "down"]})]
 
 Name = tuple[str, str, str]
 """Bucket type, bucket and key; bytes that are not UTF-8 are surrogates."""

@@ -7,13 +7,13 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynamo.core.buckets.bucket_changes import bucket_of_fact_name
+from dynamo.core.buckets.bucket_changes import bucket_of_gossip_record_name
 from dynamo.core.buckets.bucket_types import decode_type
-from dynamo.core.cluster import facts
+from dynamo.core.cluster import gossip_records
 from dynamo.core.cluster.levels import decode_level
 from dynamo.core.cluster.membership import MemberState, decode_member
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
-from dynamo.core.reports.fields import Digest, OpinionName, Whole
+from dynamo.core.reports.fields import Digest, PeerStatusName, Whole
 
 _STATES: Final = {
     MemberState.JOINING: "is joining",
@@ -23,11 +23,11 @@ _STATES: Final = {
 }
 
 _KINDS: Final = {
-    facts.BACKUP: "a backup was restored",
-    facts.GENERATION: "a bucket was flushed",
-    facts.PLACEMENT: "the ring changed",
-    facts.REGIONS: "the region configuration changed",
-    facts.USER: "a user changed",  # no name, since readers of this report may not list users
+    gossip_records.BACKUP: "a backup was restored",
+    gossip_records.GENERATION: "a bucket was flushed",
+    gossip_records.PLACEMENT: "the ring changed",
+    gossip_records.REGIONS: "the region configuration changed",
+    gossip_records.USER: "a user changed",  # no name, since the reader may not list users
 }
 
 _TYPE_CHANGE: Final = "bucket type "
@@ -43,7 +43,7 @@ class PeerStatusReport(Struct, frozen=True, kw_only=True):
     """
 
     node: NodeId
-    opinion: OpinionName
+    opinion: PeerStatusName
     since_ms: Whole | None = None
 
 
@@ -81,27 +81,27 @@ class GossipReport(Struct, frozen=True, kw_only=True):
     changes: Sequence[LearnedChange]
 
 
-def change_id(fact: facts.Fact) -> str:
-    """The id of a change in the report: a hash of its fact, equal on all nodes."""
-    return blake2b(facts.encode_fact(fact), digest_size=8).hexdigest()
+def change_id(gossip_record: gossip_records.GossipRecord) -> str:
+    """The id of a change in the report: a hash of its gossip record, equal on all nodes."""
+    return blake2b(gossip_records.encode_gossip_record(gossip_record), digest_size=8).hexdigest()
 
 
-def describe_change(fact: facts.Fact) -> str:
-    """The change that a valid gossiped fact announces, in plain words."""
-    match kind := fact.name[:1]:
-        case facts.MEMBER:
-            record = decode_member(fact)
+def describe_change(gossip_record: gossip_records.GossipRecord) -> str:
+    """The change that a valid gossip record announces, in plain words."""
+    match kind := gossip_record.name[:1]:
+        case gossip_records.MEMBER:
+            record = decode_member(gossip_record)
             return f"{record.node_id} {_STATES[record.state]} (incarnation {record.incarnation})"
-        case facts.LEVEL:
-            return f"the cluster is at feature level {decode_level(fact)}"
-        case facts.TYPE:
-            made = decode_type(fact)
+        case gossip_records.LEVEL:
+            return f"the cluster is at feature level {decode_level(gossip_record)}"
+        case gossip_records.TYPE:
+            made = decode_type(gossip_record)
             state = "activated or updated" if made.active else "created"
             if made.closing or made.removed:
                 state = "removed" if made.removed else "closed for removal"
-            return f"{_TYPE_CHANGE}{fact.name[1:].decode(errors='replace')} was {state}"
-        case facts.PROPERTIES:
-            name = b"/".join(bucket_of_fact_name(fact.name)).removeprefix(
+            return f"{_TYPE_CHANGE}{gossip_record.name[1:].decode(errors='replace')} was {state}"
+        case gossip_records.PROPERTIES:
+            name = b"/".join(bucket_of_gossip_record_name(gossip_record.name)).removeprefix(
                 DEFAULT_BUCKET_TYPE + b"/"
             )
             return f"{_PROPERTY_CHANGE}{name.decode(errors='replace')} changed"

@@ -92,9 +92,9 @@ class HealthSummary:
     """Totals and sets of nodes derived from the nodes' health reports, for the health rules.
 
     Attributes:
-        vitals: the reports of the nodes that answered.
+        local_health: the reports of the nodes that answered.
         away: members that no answering node can reach.
-        refilling: members that lost their disk; their replicas do not count.
+        rebuilding: members that lost their disk; their replicas do not count.
         full: members without free space.
         failing_fraction: the fraction of requests that fail at present.
         hints: the number of hints that wait for each node.
@@ -114,18 +114,20 @@ class HealthSummary:
             health.node
             for health in situation.nodes
             if health.opinion != "up"
-            and all(health.node in vitals.unreached for vitals in self.vitals.values())
+            and all(health.node in local_health.unreached for local_health in self.vitals.values())
         }
-        self.refilling = self.nodes_where(lambda vitals: vitals.refills)
-        self.full = self.nodes_where(lambda vitals: vitals.is_full)
-        requests = self.sum_over_nodes(lambda vitals: vitals.current_counts.requests)
+        self.rebuilding = self.nodes_where(lambda local_health: local_health.refills)
+        self.full = self.nodes_where(lambda local_health: local_health.is_full)
+        requests = self.sum_over_nodes(lambda local_health: local_health.current_counts.requests)
         self.failing_fraction = self.sum_over_nodes(
-            lambda vitals: vitals.current_counts.failed_requests
+            lambda local_health: local_health.current_counts.failed_requests
         ) / max(requests, 1)
         self.hints = Counter[NodeId]()
-        for vitals in self.vitals.values():
-            self.hints.update({kept.target: kept.hints for kept in vitals.hints if kept.hints})
-        sound = {health.node for health in situation.nodes} - self.away - self.refilling
+        for local_health in self.vitals.values():
+            self.hints.update(
+                {kept.target: kept.hints for kept in local_health.hints if kept.hints}
+            )
+        sound = {health.node for health in situation.nodes} - self.away - self.rebuilding
         self.live = {n: Counter[int]() for n in situation.replica_sets}
         for n, sets in situation.replica_sets.items():
             for nodes, partitions in sets.items():
@@ -153,13 +155,13 @@ class HealthSummary:
 
     def nodes_where(self, holds: Callable[[LocalHealthReport], object]) -> set[NodeId]:
         """The nodes whose health reports meet a condition."""
-        return {node for node, vitals in self.vitals.items() if holds(vitals)}
+        return {node for node, local_health in self.vitals.items() if holds(local_health)}
 
     def nodes_named_in_reports(
         self, names: Callable[[LocalHealthReport], Iterable[NodeId]]
     ) -> set[NodeId]:
         """All nodes that appear in a field of any node's report; `names` reads that field."""
-        return {node for vitals in self.vitals.values() for node in names(vitals)}
+        return {node for local_health in self.vitals.values() for node in names(local_health)}
 
     def sum_over_nodes(self, count: Callable[[LocalHealthReport], int]) -> int:
         """The sum of `count` over the reports of the nodes that answered."""

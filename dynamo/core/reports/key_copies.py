@@ -367,6 +367,6 @@ def _role(
 ) -> Literal["primary", "newcomer", "stand-in", "former"]:
     if hint_for is not None:
         return "stand-in"
-    if node in route.preference.newcomers:
+    if node in route.preference.joining_replicas:
         return "newcomer"
     return "primary" if node in route.preference.primaries else "former"

@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.fields import Amount, OpinionName, Whole
+from dynamo.core.reports.fields import Amount, PeerStatusName, Whole
 from dynamo.core.users.permissions import Grant
 
 _STATES = {"enum": [state.name.lower() for state in MemberState]}
@@ -41,7 +41,7 @@ class Member(Struct, frozen=True, kw_only=True):
     machine: str = ""
     weight: Whole = 1
     tokens: Whole
-    opinion: OpinionName
+    opinion: PeerStatusName
     phi: Amount = 0
     duplicate: str | None = None
 
@@ -118,7 +118,7 @@ class PreferenceListNode(Struct, frozen=True, kw_only=True):
 
     node: NodeId
     http: str | None
-    opinion: OpinionName
+    opinion: PeerStatusName
 
 
 class KeyLocation(Struct, frozen=True, kw_only=True):

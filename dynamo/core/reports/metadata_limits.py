@@ -50,7 +50,8 @@ def metadata_limit_findings(seen: HealthSummary) -> Iterator[Finding]:
     for limit in MetadataLimit:
         name = limit.name.lower()
         percent = max(
-            (vitals.near_limits.get(name, 0) for vitals in seen.vitals.values()), default=0
+            (local_health.near_limits.get(name, 0) for local_health in seen.vitals.values()),
+            default=0,
         )
         if percent >= WARNING_PERCENT:
             yield Finding(

@@ -25,13 +25,13 @@ _MEDIAN_REQUESTS_S_MIN: Final = 0.5
 """Below this request rate, a node's median latency is too noisy to call it slow."""
 
 _SIGNS: Final[Mapping[str, Callable[[LocalHealthReport], object]]] = {
-    "full": lambda vitals: vitals.is_full,
-    "cannot store": lambda vitals: vitals.current_counts.commits_failed,
-    "stalled": lambda vitals: vitals.stalled_s >= STALLED_S,
-    "nearly full": lambda vitals: vitals.held_bytes > 9 * vitals.room_bytes,
-    "damaged": lambda vitals: vitals.recent.corrupted_records,
-    "refilling": lambda vitals: vitals.refills,
-    "not serving": lambda vitals: not vitals.serves,
+    "full": lambda local_health: local_health.is_full,
+    "cannot store": lambda local_health: local_health.current_counts.commits_failed,
+    "stalled": lambda local_health: local_health.stalled_s >= STALLED_S,
+    "nearly full": lambda local_health: local_health.held_bytes > 9 * local_health.room_bytes,
+    "damaged": lambda local_health: local_health.recent.corrupted_records,
+    "refilling": lambda local_health: local_health.refills,
+    "not serving": lambda local_health: not local_health.serves,
 }
 
 
@@ -43,9 +43,9 @@ def worst_problem(health: NodeHealth) -> str | None:
     return next(words, "lagging" if health.is_lagging else "slow" if is_slow(health) else None)
 
 
-def cannot_store(vitals: LocalHealthReport) -> bool:
+def cannot_store(local_health: LocalHealthReport) -> bool:
     """Whether a node's disk is full, failing or stalled."""
-    return any(_SIGNS[sign](vitals) for sign in ("full", "cannot store", "stalled"))
+    return any(_SIGNS[sign](local_health) for sign in ("full", "cannot store", "stalled"))
 
 
 def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -63,7 +63,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
         ).about(FindingKind.DISK_FULL, full)
     if failing := seen.nodes_where(_SIGNS["cannot store"]):
         writes = pluralize(
-            seen.sum_over_nodes(lambda vitals: vitals.recent.commits_failed), "write"
+            seen.sum_over_nodes(lambda local_health: local_health.recent.commits_failed), "write"
         )
         yield Finding(
             Severity.BAD,
@@ -97,7 +97,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
             "Check the disk.",
             presses=True,
         )
-    if crowded := seen.nodes_where(lambda vitals: vitals.current_counts.hints_refused):
+    if crowded := seen.nodes_where(lambda local_health: local_health.current_counts.hints_refused):
         yield Finding(
             Severity.WARN,
             "Hints were rejected",
@@ -111,7 +111,10 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
 def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report expired keys that cannot be collected and threaten to fill a disk."""
     if stuck := seen.nodes_where(
-        lambda vitals: vitals.expired.obstacle and 4 * vitals.expired.size_bytes > vitals.room_bytes
+        lambda local_health: (
+            local_health.expired.obstacle
+            and 4 * local_health.expired.size_bytes > local_health.room_bytes
+        )
     ):
         expired = seen.vitals[min(stuck)].expired
         yield Finding(
@@ -127,7 +130,7 @@ def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 def blocked_transaction_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report transactions that can be neither finished nor aborted."""
-    if nodes := seen.nodes_where(lambda vitals: vitals.blocked_transactions):
+    if nodes := seen.nodes_where(lambda local_health: local_health.blocked_transactions):
         reasons = seen.vitals[min(nodes)].blocked_transactions
         yield Finding(
             Severity.WARN,
@@ -159,7 +162,7 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
     These are two sides of a network split that removed each other's nodes, a node of another
     cluster at a member's address, and a node with a new disk that cannot reach enough peers.
     """
-    if rivals := seen.nodes_named_in_reports(lambda vitals: vitals.rivals):
+    if rivals := seen.nodes_named_in_reports(lambda local_health: local_health.rivals):
         yield Finding(
             Severity.BAD,
             "Nodes were removed on both sides of a network partition",
@@ -169,7 +172,7 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
             'Keep those disks, and see "Mutual removal" in docs/operate/members.md.',
             presses=True,
         )
-    if strangers := seen.nodes_named_in_reports(lambda vitals: vitals.strangers):
+    if strangers := seen.nodes_named_in_reports(lambda local_health: local_health.strangers):
         yield Finding(
             Severity.WARN,
             "Address conflict with another cluster",
@@ -178,7 +181,9 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"Stop that node so that {list_nodes(strangers)} can use the address again.",
             presses=True,
         ).about(FindingKind.ADDRESS_CONFLICT, strangers)
-    if waiting := seen.nodes_where(lambda vitals: vitals.refills and vitals.awaited):
+    if waiting := seen.nodes_where(
+        lambda local_health: local_health.refills and local_health.awaited
+    ):
         missing = {peer for node in waiting for peer in seen.vitals[node].awaited}
         awaited = list_nodes(missing)
         yield Finding(
@@ -194,7 +199,10 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
 def link_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report partial network failures: running nodes that only some peers can reach."""
     running = {health.node for health in seen.situation.nodes} - seen.away
-    cut = {node: running.intersection(vitals.unreached) for node, vitals in seen.vitals.items()}
+    cut = {
+        node: running.intersection(local_health.unreached)
+        for node, local_health in seen.vitals.items()
+    }
     if broken := sum(map(len, cut.values())):
         worst = max(cut, key=lambda node: len(cut[node]))
         ends = {node for node in cut if cut[node]}.union(*cut.values())
@@ -254,7 +262,7 @@ def silent_node_findings(seen: HealthSummary) -> Iterator[Finding]:
 
     A node that stalls while the reports are collected is not yet unreachable in any of them.
     """
-    unreached = seen.away | seen.nodes_named_in_reports(lambda vitals: vitals.unreached)
+    unreached = seen.away | seen.nodes_named_in_reports(lambda local_health: local_health.unreached)
     silent = [
         health.node
         for health in seen.situation.nodes
@@ -286,10 +294,10 @@ def not_serving_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report wall clocks that have no majority, or that differ from the majority."""
-    if ahead := seen.nodes_named_in_reports(lambda vitals: vitals.clocks_ahead_s):
-        behind = seen.nodes_where(lambda vitals: vitals.clocks_ahead_s)
+    if ahead := seen.nodes_named_in_reports(lambda local_health: local_health.clocks_ahead_s):
+        behind = seen.nodes_where(lambda local_health: local_health.clocks_ahead_s)
         lead_s = max(max(seen.vitals[node].clocks_ahead_s.values()) for node in behind)
-        doubting = seen.nodes_where(lambda vitals: vitals.is_clock_in_doubt) | behind
+        doubting = seen.nodes_where(lambda local_health: local_health.is_clock_in_doubt) | behind
         yield Finding(
             Severity.WARN,
             "Clocks disagree",
@@ -299,7 +307,9 @@ def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
             "Synchronize the clocks of all machines with NTP.",
             presses=True,
         ).about(FindingKind.CLOCKS_SPLIT, ahead | doubting)
-    if wrong := seen.nodes_where(lambda vitals: vitals.clock_error_s > CLOCK_ERROR_S_MAX):
+    if wrong := seen.nodes_where(
+        lambda local_health: local_health.clock_error_s > CLOCK_ERROR_S_MAX
+    ):
         error_s = max(seen.vitals[node].clock_error_s for node in wrong)
         yield Finding(
             Severity.WARN,
@@ -312,7 +322,7 @@ def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 def nodes_with_expired_certificate(seen: HealthSummary) -> set[NodeId]:
     """The nodes with an expired certificate."""
-    return seen.nodes_where(lambda vitals: (vitals.certificate_left_s or 0) < 0)
+    return seen.nodes_where(lambda local_health: (local_health.certificate_left_s or 0) < 0)
 
 
 def expired_certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -332,9 +342,9 @@ def certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Certificates that expire soon, and new ones that cannot be used."""
     wait = "No. A node cannot accept new connections once its certificate expires."
     days = {
-        node: vitals.certificate_left_s // 86_400
-        for node, vitals in seen.vitals.items()
-        if vitals.certificate_left_s is not None
+        node: local_health.certificate_left_s // 86_400
+        for node, local_health in seen.vitals.items()
+        if local_health.certificate_left_s is not None
     }
     if due := {node: left for node, left in days.items() if 0 <= left < CERTIFICATE_DAYS_MIN}:
         left = pluralize(min(due.values()), "full day remains", "full days remain")
@@ -349,7 +359,7 @@ def certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
             _RENEW,
             presses=is_urgent,
         )
-    if refusing := seen.nodes_where(lambda vitals: vitals.certificate_is_refused):
+    if refusing := seen.nodes_where(lambda local_health: local_health.certificate_is_refused):
         message = f"{list_nodes(refusing)} could not load the new certificate and kept the old one."
         to_do = f"Check the log on {list_nodes(refusing)} for the reason."
         yield Finding(

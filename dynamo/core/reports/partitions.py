@@ -89,12 +89,14 @@ def fewest_replicas_by_n_val(
 
 
 def buckets_in_use(
-    registry: PropertyRegistry, vitals: Iterable[LocalHealthReport | None]
+    registry: PropertyRegistry, local_health: Iterable[LocalHealthReport | None]
 ) -> dict[Bucket, Properties]:
     """The bucket types and buckets that the health verdict covers; the Redis type only if used."""
     found = registry.properties_in_use()
     redis = Bucket(REDIS_TYPE, b"")
-    answers = {node_vitals.has_redis_use for node_vitals in vitals if node_vitals}
+    answers = {
+        node_local_health.has_redis_use for node_local_health in local_health if node_local_health
+    }
     if answers == {False} and registry.is_built_in_type(REDIS_TYPE):
         return {
             bucket: properties
@@ -138,7 +140,7 @@ def _describe_bucket(bucket: Bucket) -> str:
 
 
 def _serving_nodes(preference: PreferenceList) -> list[NodeId]:
-    return [node for node in preference.primaries if node not in preference.newcomers]
+    return [node for node in preference.primaries if node not in preference.joining_replicas]
 
 
 @lru_cache(maxsize=8)

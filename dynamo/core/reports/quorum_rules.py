@@ -35,21 +35,21 @@ class _Machine(NamedTuple):
 
     Attributes:
         primaries: the primaries whose answers count.
-        refilling: primaries that lost their disks. Their answers do not count, yet they are asked,
+        rebuilding: primaries that lost their disks. Their answers do not count, yet they are asked,
             so no stand-in replaces them.
         spare: nodes that can stand in.
         missing: primaries that need a stand-in.
     """
 
     primaries: int
-    refilling: int
+    rebuilding: int
     spare: int
     missing: int = 0
 
     @property
     def replicas(self) -> int:
         """The number of all primaries on the machine, whether or not they are usable."""
-        return self.primaries + self.refilling + self.missing
+        return self.primaries + self.rebuilding + self.missing
 
 
 _UsableMachines = Sequence[_Machine]
@@ -85,7 +85,7 @@ def _meets_quorum(supply: _UsableMachines, quorum: _Quorum, machines_max: int) -
         ):
             return False
     primaries = sum(machine.primaries for machine in supply)
-    open_slots = max(quorum.n - primaries - sum(machine.refilling for machine in supply), 0)
+    open_slots = max(quorum.n - primaries - sum(machine.rebuilding for machine in supply), 0)
     stand_ins = min(open_slots, sum(machine.spare for machine in supply)) if has_stand_ins else 0
     # Stand-ins are taken from machines without a primary first.
     machines = sum(machine.primaries > 0 for machine in supply)
@@ -126,7 +126,7 @@ def _supplies(
     machine_of: Mapping[NodeId, str],
     up: Set[NodeId],
     staying: Set[NodeId],
-    refilling: Set[NodeId],
+    rebuilding: Set[NodeId],
 ) -> dict[_UsableMachines, int]:
     """Group the partitions by how many primaries and stand-ins they can use on each machine.
 
@@ -141,7 +141,7 @@ def _supplies(
             counted, uncounted, spare, missing = found.get(machine, (0, 0, sizes[machine], 0))
             if node not in up:
                 missing += 1
-            elif node in refilling:
+            elif node in rebuilding:
                 uncounted += 1
             else:
                 counted += 1
@@ -175,7 +175,7 @@ def count_served_partitions(
         return 0
     machines = {node: site.machine for node, site in placement.failure_domains.items()}
     sets = partitions_per_replica_set(ring, quorums.write.n, count)
-    supplies = _supplies(sets, machines, reachable, placement.staying_members, refilling=set())
+    supplies = _supplies(sets, machines, reachable, placement.staying_members, rebuilding=set())
     return sum(
         partitions
         for supply, partitions in supplies.items()
@@ -198,7 +198,10 @@ class QuorumOutlook:
         self._evidence = seen
         self.counted = "machines" if seen.situation.quorum_machines_max > 1 else "nodes"
         # If only some links are broken, judge by the node that reaches the fewest others.
-        cut_off = {node: set(vitals.unreached) - seen.away for node, vitals in seen.vitals.items()}
+        cut_off = {
+            node: set(local_health.unreached) - seen.away
+            for node, local_health in seen.vitals.items()
+        }
         worst = max(cut_off, key=lambda node: len(cut_off[node]), default=seen.situation.me)
         lost = seen.away | cut_off.get(worst, set())
         self._at = f" at {worst}" if lost != seen.away else ""
@@ -209,7 +212,7 @@ class QuorumOutlook:
             Counter(seen.machines[node] for node in running).values()
         )
         self._supplies = {
-            "reads": self._supplies_without(lost, seen.refilling),
+            "reads": self._supplies_without(lost, seen.rebuilding),
             "writes": self._supplies_without(lost | seen.full, set()),
         }
         failing = self._failing_requests(failures=0)
@@ -217,7 +220,7 @@ class QuorumOutlook:
         self.after_a_failure = self._describe_failing(self._failing_requests(failures=1))
 
     def _supplies_without(
-        self, lost: set[NodeId], refilling: set[NodeId]
+        self, lost: set[NodeId], rebuilding: set[NodeId]
     ) -> dict[int, list[_UsableMachines]]:
         """For each `n_val`, the distinct ways in which partitions' usable nodes lie on machines.
 
@@ -228,7 +231,7 @@ class QuorumOutlook:
         up = {health.node for health in situation.nodes} - lost
         staying = {health.node for health in situation.nodes if health.state in _STAND_IN_STATES}
         return {
-            n: list(_supplies(sets, machines, up, staying, refilling))
+            n: list(_supplies(sets, machines, up, staying, rebuilding))
             for n, sets in situation.replica_sets.items()
         }
 

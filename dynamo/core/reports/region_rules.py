@@ -23,7 +23,7 @@ _STATUS: Final = "Run `dynamo region status` for details."
 def region_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report unreachable or lagging regions, and shared buckets that have a problem."""
     if fenced := sorted(
-        {reason for vitals in seen.vitals.values() for reason in vitals.regions.fenced}
+        {reason for local_health in seen.vitals.values() for reason in local_health.regions.fenced}
     ):
         message, _, to_do = fenced[0].rpartition(". ")
         wait = "No. Reads and writes of this data fail until you intervene."
@@ -35,7 +35,9 @@ def region_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{to_do}.",
             presses=True,
         )
-    reports = [vitals.regions for vitals in seen.vitals.values() if vitals.regions.name]
+    reports = [
+        local_health.regions for local_health in seen.vitals.values() if local_health.regions.name
+    ]
     if not reports:
         return
     report = combine_region_reports(reports[0], reports[1:], [])

@@ -116,17 +116,17 @@ def _with_rebalance_advice(to_do: str, seen: HealthSummary) -> str:
 def _cause(seen: HealthSummary, n: int) -> tuple[str, str]:
     """Why replicas are missing, and what to do about it."""
     situation = seen.situation
-    refills = seen.refilling and subject_and_verb(
-        seen.refilling, "lost its disk", "lost their disks"
+    rebuilds = seen.rebuilding and subject_and_verb(
+        seen.rebuilding, "lost its disk", "lost their disks"
     )
     if seen.away:
         to_do = f"{_unreachable_advice(seen)} Missed writes are repaired automatically."
         to_do = _with_rebalance_advice(to_do, seen)
         if 2 * len(seen.away) >= len(situation.nodes) and _on_silent_machines(seen):
             to_do = f"Check the network first: {situation.me} may be isolated. {to_do}"
-        return (f"{_away_text(seen)}, and {refills}" if refills else _away_text(seen)), to_do
-    if refills:
-        return refills, "Wait for the data to be rebuilt from the other replicas."
+        return (f"{_away_text(seen)}, and {rebuilds}" if rebuilds else _away_text(seen)), to_do
+    if rebuilds:
+        return rebuilds, "Wait for the data to be rebuilt from the other replicas."
     gateways = seen.nodes_in_state("gateway")
     if (count := len(situation.nodes) - len(gateways)) < n:
         nodes = pluralize(count, "node")
@@ -183,7 +183,7 @@ def _range_text(low: int, high: int) -> str:
     return str(low) if low == high else f"{low} to {high}"
 
 
-def move_findings(seen: HealthSummary) -> Iterator[Finding]:
+def rebalance_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report moving or blocked partitions, and nodes that wait to be admitted."""
     moving = seen.situation.moving
     changes = [
@@ -224,9 +224,9 @@ def move_findings(seen: HealthSummary) -> Iterator[Finding]:
         )
 
 
-def refill_rate_findings(seen: HealthSummary) -> Iterator[Finding]:
+def rebuild_rate_findings(seen: HealthSummary) -> Iterator[Finding]:
     """How fast the nodes that lost their disks get their data back."""
-    for node in sorted(seen.nodes_where(lambda vitals: vitals.refill_bytes_per_s)):
+    for node in sorted(seen.nodes_where(lambda local_health: local_health.refill_bytes_per_s)):
         rate = seen.vitals[node].refill_bytes_per_s
         left_s = seen.vitals[node].refill_left_s
         message = f"{node} is being rebuilt at {format_speed(rate)}"
@@ -238,8 +238,10 @@ def handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report hinted handoff to members that are running, and whether they can accept it."""
     targets = (seen.hints.keys() & {node.node for node in seen.situation.nodes}) - seen.away
     unable = seen.nodes_where(cannot_store)
-    for vitals in seen.vitals.values():
-        unable |= {kept.target for kept in vitals.hints if kept.target in vitals.unreached}
+    for local_health in seen.vitals.values():
+        unable |= {
+            kept.target for kept in local_health.hints if kept.target in local_health.unreached
+        }
     if blocked := targets & unable:
         yield Finding(
             Severity.OK,
@@ -249,7 +251,9 @@ def handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
             "Yes. Delivery resumes automatically.",
             "Nothing.",
         ).about(FindingKind.HINTS_BLOCKED, blocked)
-    rows = [kept for vitals in seen.vitals.values() for kept in vitals.hints if kept.hints]
+    rows = [
+        kept for local_health in seen.vitals.values() for kept in local_health.hints if kept.hints
+    ]
     targets -= unable
     if stalled := targets & {kept.target for kept in rows if kept.is_stalled}:
         message = f"{_hints_text(seen, stalled)} waiting for {list_nodes(stalled)}."
@@ -268,7 +272,7 @@ def healthy_finding(seen: HealthSummary) -> Finding:
     """The finding to report when no health rule has found anything."""
     nodes = len(seen.situation.nodes)
     most = max(seen.live)
-    if len(seen.nodes_where(lambda vitals: vitals.is_empty)) == nodes:
+    if len(seen.nodes_where(lambda local_health: local_health.is_empty)) == nodes:
         message = "No data has been stored yet."
         return Finding(Severity.OK, "Ready", message, _NOT_NEEDED, "Store your first key.")
     if most == 1:

@@ -38,7 +38,10 @@ _FAILURES: Final[Mapping[FindingKind, _FailureKind]] = {
 
 def unavailable_fraction(seen: HealthSummary) -> float:
     """The fraction of reads and writes that currently miss their quorum or are shed."""
-    current = [replace(vitals.current_counts, server_errors=0) for vitals in seen.vitals.values()]
+    current = [
+        replace(local_health.current_counts, server_errors=0)
+        for local_health in seen.vitals.values()
+    ]
     requests = sum(counts.requests for counts in current)
     return sum(counts.failed_requests for counts in current) / max(requests, 1)
 
@@ -48,12 +51,16 @@ def server_error_findings(seen: HealthSummary) -> Iterator[Finding]:
 
     A healthy cluster returns some, for example while a node starts, so they are only advisory.
     """
-    if current := seen.sum_over_nodes(lambda vitals: vitals.current_counts.other_failures):
-        recent = seen.sum_over_nodes(lambda vitals: vitals.recent.other_failures)
+    if current := seen.sum_over_nodes(
+        lambda local_health: local_health.current_counts.other_failures
+    ):
+        recent = seen.sum_over_nodes(lambda local_health: local_health.recent.other_failures)
         requests = pluralize(max(recent, current), "request")
         message = f"{requests} failed with a server error {LATELY}."
         finding = Finding(Severity.WARN, "Requests failed", message, _CAN_WAIT, _SEE_ERRORS)
-        if nodes := seen.nodes_where(lambda vitals: vitals.current_counts.http_failures):
+        if nodes := seen.nodes_where(
+            lambda local_health: local_health.current_counts.http_failures
+        ):
             # No outage explains an internal error, so this finding is never a consequence.
             yield replace(finding, to_do=f"Check the log on {list_nodes(nodes)} for exceptions.")
         else:
@@ -63,7 +70,9 @@ def server_error_findings(seen: HealthSummary) -> Iterator[Finding]:
 def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report quorum failures and overload, most frequent first. Their total sets the severity."""
     current = {
-        condition: sum(kind.count_in(vitals.current_counts) for vitals in seen.vitals.values())
+        condition: sum(
+            kind.count_in(local_health.current_counts) for local_health in seen.vitals.values()
+        )
         for condition, kind in _FAILURES.items()
     }
     if unavailable_fraction(seen) > ALARMING_FRACTION:
@@ -74,26 +83,28 @@ def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
         can_wait = _CAN_WAIT
     for condition in sorted(filter(current.get, current), key=current.__getitem__, reverse=True):
         kind = _FAILURES[condition]
-        recent = sum(kind.count_in(vitals.recent) for vitals in seen.vitals.values())
+        recent = sum(kind.count_in(local_health.recent) for local_health in seen.vitals.values())
         requests = pluralize(max(recent, current[condition]), kind.singular, kind.plural)
         message = f"{requests} {kind.outcome} {LATELY}."
         to_do = _SEE_ERRORS
         nodes = set()
         if condition is FindingKind.OVERLOAD:
-            shedding = seen.nodes_where(lambda vitals: vitals.current_counts.http_shed)
+            shedding = seen.nodes_where(lambda local_health: local_health.current_counts.http_shed)
             message = f"{message.removesuffix('.')}, most recently on {list_nodes(shedding)}."
             to_do = _overload_remedy(seen)
             nodes = seen.nodes_where(
-                lambda vitals: vitals.is_saturated or vitals.current_counts.http_shed
+                lambda local_health: (
+                    local_health.is_saturated or local_health.current_counts.http_shed
+                )
             )
         yield Finding(tone, "Requests failed", message, can_wait, to_do).about(condition, nodes)
 
 
 def _overload_remedy(seen: HealthSummary) -> str:
     steps = "Reduce the request rate, distribute clients across all nodes, or add nodes."
-    if saturated := seen.nodes_where(lambda vitals: vitals.is_saturated):
+    if saturated := seen.nodes_where(lambda local_health: local_health.is_saturated):
         steps = saturation_remedy(seen, saturated)
-    if seen.nodes_where(lambda vitals: vitals.is_saturated_by_queues):
+    if seen.nodes_where(lambda local_health: local_health.is_saturated_by_queues):
         return (
             "Run `dynamo top` to see which workload is waiting, and lower its concurrency. If it"
             f" must run faster, the cluster needs more capacity. {steps}"
@@ -103,7 +114,7 @@ def _overload_remedy(seen: HealthSummary) -> str:
 
 def past_request_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report recent request failures that have ended."""
-    failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)
+    failed = seen.sum_over_nodes(lambda local_health: local_health.recent.failed_requests)
     if failed and not seen.failing_fraction:
         yield Finding(
             Severity.OK,
@@ -116,10 +127,10 @@ def past_request_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 def saturation_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report the nodes whose event loop lag has stayed high, or whose requests keep queueing."""
-    nodes = seen.nodes_where(lambda vitals: vitals.is_saturated)
+    nodes = seen.nodes_where(lambda local_health: local_health.is_saturated)
     if not nodes:
         return
-    queueing = seen.nodes_where(lambda vitals: vitals.is_saturated_by_queues)
+    queueing = seen.nodes_where(lambda local_health: local_health.is_saturated_by_queues)
     sentences = []
     if lagging := nodes - queueing:
         lag_ms = max(seen.vitals[node].event_loop_lag_ms for node in lagging)
@@ -143,8 +154,8 @@ def saturation_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report Redis commands refused as unsupported or forbidden, as clients may hide the errors."""
-    if nodes := seen.nodes_where(lambda vitals: vitals.recent.refused_commands):
-        count = seen.sum_over_nodes(lambda vitals: vitals.recent.refused_commands)
+    if nodes := seen.nodes_where(lambda local_health: local_health.recent.refused_commands):
+        count = seen.sum_over_nodes(lambda local_health: local_health.recent.refused_commands)
         yield Finding(
             Severity.WARN,
             "Redis commands are being rejected",

@@ -22,8 +22,8 @@ def saturation_remedy(seen: HealthSummary, saturated: Set[NodeId]) -> str:
         steps.append("Use the remaining cores by running more nodes per machine (`--processes`).")
     if _is_unaligned(seen):
         steps.append("Give each node fewer peers with `dynamo cluster change --align`.")
-    forwarded = seen.sum_over_nodes(lambda vitals: vitals.recent.coord_redirs)
-    writes = seen.sum_over_nodes(lambda vitals: vitals.recent.node_puts)
+    forwarded = seen.sum_over_nodes(lambda local_health: local_health.recent.coord_redirs)
+    writes = seen.sum_over_nodes(lambda local_health: local_health.recent.node_puts)
     if forwarded > _FORWARDED_SHARE_MAX * writes:
         steps.append(
             "Many writes are forwarded, so route HTTP requests by key"

@@ -71,8 +71,8 @@ def judge_stale_reads(
 
     `nodes` show whether the hints' targets can store them. That is unknown for any other target.
     """
-    vitals = {node.node: node.vitals for node in nodes if node.vitals}
-    unable_to_store = {node for node, report in vitals.items() if cannot_store(report)}
+    local_health = {node.node: node.vitals for node in nodes if node.vitals}
+    unable_to_store = {node for node, report in local_health.items() if cannot_store(report)}
     pending = [
         (holder, kept)
         for holder, rows in hints_by_holder.items()
@@ -90,7 +90,7 @@ def judge_stale_reads(
             targets[obstacle].add(kept.target)
         elif kept.early_delivery != EarlyDelivery.ACTIVE:
             unreported.add(holder)  # a newer release may report other reasons
-        elif kept.target not in vitals and not kept.removed:
+        elif kept.target not in local_health and not kept.removed:
             unreported.add(kept.target)
     if holders:
         reasons = []

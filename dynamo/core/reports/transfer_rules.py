@@ -72,8 +72,8 @@ def stalled_handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
     unable = seen.nodes_where(cannot_store)
     return stall_findings(
         {
-            node: [kept for kept in vitals.hints if kept.target not in unable]
-            for node, vitals in seen.vitals.items()
+            node: [kept for kept in local_health.hints if kept.target not in unable]
+            for node, local_health in seen.vitals.items()
         }
     )
 
@@ -88,8 +88,8 @@ def full_link_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report the links that limit repair, or else those that did so recently."""
     links = {
         (node, link.peer): link
-        for node, vitals in seen.vitals.items()
-        for link in vitals.slow_links
+        for node, local_health in seen.vitals.items()
+        for link in local_health.slow_links
     }
     if busy := {ends: link for ends, link in links.items() if link.is_busy}:
         yield Finding(
@@ -129,15 +129,15 @@ def _time_left(seen: HealthSummary, links: _LinksByEnds) -> str:
     nodes = {node for ends in links for node in ends}
     if unable := nodes.intersection(seen.nodes_where(cannot_store)):
         return f"{_UNKNOWN_TIME}, because {list_nodes(unable)} cannot store writes"
-    if rebuilt := nodes & seen.refilling:
+    if rebuilt := nodes & seen.rebuilding:
         estimates_s = [seen.vitals[node].refill_left_s for node in rebuilt]
         return _time_for_job(f"the rebuild of {list_nodes(rebuilt)}", estimates_s)
     if seen.situation.moving.partitions:
         return _time_for_job("rebalancing", [seen.situation.moving.left_s])
     hinted = {
         (node, kept.target)
-        for node, vitals in seen.vitals.items()
-        for kept in vitals.hints
+        for node, local_health in seen.vitals.items()
+        for kept in local_health.hints
         if kept.hints
     }
     longest_s = max(link.left_s or 0 for link in links.values())

@@ -107,8 +107,8 @@ def _status_findings(seen: HealthSummary, outlook: QuorumOutlook) -> list[Findin
         *node_rules.certificate_findings(seen),
         *metadata_limit_findings(seen),
         *region_rules.region_findings(seen),
-        *replica_rules.refill_rate_findings(seen),
-        *replica_rules.move_findings(seen),
+        *replica_rules.rebuild_rate_findings(seen),
+        *replica_rules.rebalance_findings(seen),
         *(request_rules.failed_request_findings(seen) if is_failing else ()),
         *replica_rules.handoff_findings(seen),
     ]
@@ -190,8 +190,8 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
 
 
 def _effect_on_clients(seen: HealthSummary, outlook: QuorumOutlook) -> str:
-    requests = seen.sum_over_nodes(lambda vitals: vitals.recent.requests)
-    failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)
+    requests = seen.sum_over_nodes(lambda local_health: local_health.recent.requests)
+    failed = seen.sum_over_nodes(lambda local_health: local_health.recent.failed_requests)
     counted = f"{failed:,} of {pluralize(requests, 'request')} failed {node_rules.LATELY}."
     if expired := node_rules.nodes_with_expired_certificate(seen):
         return f"Yes: {list_nodes(expired)} cannot be reached over TLS."

@@ -1,4 +1,4 @@
-"""The gossiped record of one user, and how two versions of it are merged.
+"""The gossip record of one user, and how two versions of it are merged.
 
 Administrators on two sides of a network split may change one user. No revocation may be lost then:
 
@@ -17,7 +17,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.core.cluster.facts import USER, Fact
+from dynamo.core.cluster.gossip_records import USER, GossipRecord
 from dynamo.errors import CodecError
 
 _COUNT_MAX: Final = 2**47
@@ -39,7 +39,7 @@ class UserEntry(NamedTuple):
 
 
 class UserRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The gossiped record for one user name, which is kept after the user is removed.
+    """The gossip record for one user name, which is kept after the user is removed.
 
     Attributes:
         generation: how many users have had the name.
@@ -112,25 +112,27 @@ def _entry(entries: Mapping[Name, UserEntry], name: Name) -> UserEntry:
     return entries.get(name, UserEntry())
 
 
-def user_fact(name: str, record: UserRecord) -> Fact:
-    """Encode a user's record as a fact for gossip."""
+def user_gossip_record(name: str, record: UserRecord) -> GossipRecord:
+    """Encode a user's record as a gossip record for gossip."""
     version = record.generation.to_bytes(6, "big")
-    return Fact(USER + name.encode(), version, msgspec.msgpack.encode(record))
+    return GossipRecord(USER + name.encode(), version, msgspec.msgpack.encode(record))
 
 
-def decode_user(fact: Fact) -> tuple[str, UserRecord]:
-    """The inverse of `user_fact`.
+def decode_user(gossip_record: GossipRecord) -> tuple[str, UserRecord]:
+    """The inverse of `user_gossip_record`.
 
     Raises:
         CodecError: it is malformed.
     """
     try:
-        return fact.name[1:].decode(), msgspec.msgpack.decode(fact.body, type=UserRecord)
+        return gossip_record.name[1:].decode(), msgspec.msgpack.decode(
+            gossip_record.body, type=UserRecord
+        )
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
         raise CodecError(f"invalid user record: {error!s:.100}") from error
 
 
-def join_users(first: Fact, second: Fact) -> Fact:
-    """Merge two gossiped records of one user name; raises as `decode_user`."""
+def join_users(first: GossipRecord, second: GossipRecord) -> GossipRecord:
+    """Merge two gossip records of one user name; raises as `decode_user`."""
     name, record = decode_user(first)
-    return user_fact(name, record.join(decode_user(second)[1]))
+    return user_gossip_record(name, record.join(decode_user(second)[1]))

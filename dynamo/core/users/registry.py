@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.users.changes import UserChange, UserInfo
 from dynamo.core.users.channels import ChannelGrants
 from dynamo.core.users.passwords import LOCAL_ADMIN
@@ -19,7 +19,7 @@ from dynamo.core.users.permissions import (
     Scope,
     describe_scope,
 )
-from dynamo.core.users.records import GRANT, Name, UserRecord, decode_user, user_fact
+from dynamo.core.users.records import GRANT, Name, UserRecord, decode_user, user_gossip_record
 from dynamo.errors import BadRequest, UnknownUser
 
 NAMES_MAX: Final = 2048
@@ -32,7 +32,7 @@ ALL_BYTES_MAX: Final = 4 * 2**20
 HISTORY_FACTOR: Final = 3
 """How many times larger the records may be with their revoked grants.
 
-Two diverged records of that size still fit into one gossiped fact.
+Two diverged records of that size still fit into one gossip record.
 """
 
 _REVOKED_BYTES_MAX: Final = 16 * 2**10
@@ -82,7 +82,7 @@ class User:
 
 
 class UserRegistry:
-    """All users, built from their gossiped records.
+    """All users, built from their gossip records.
 
     Attributes:
         users: the existing users, by name.
@@ -96,15 +96,15 @@ class UserRegistry:
         self._records: dict[str, UserRecord] = {}
         self._sizes_bytes: dict[str, int] = {}
 
-    def apply(self, fact: Fact) -> None:
-        """Apply the newest gossiped record of a user.
+    def apply(self, gossip_record: GossipRecord) -> None:
+        """Apply the newest gossip record of a user.
 
         Raises:
             CodecError: it is malformed; nothing has changed.
         """
-        name, record = decode_user(fact)
+        name, record = decode_user(gossip_record)
         self._records[name] = record
-        self._sizes_bytes[name] = len(fact.body)
+        self._sizes_bytes[name] = len(gossip_record.body)
         self._used_bytes[name] = _used_bytes(name, record)
         if record.is_removed:
             self.users.pop(name, None)
@@ -123,8 +123,10 @@ class UserRegistry:
             raise UnknownUser(f"user {name!r:.80} does not exist: {reason}")
         return self.users[name]
 
-    def creation_fact(self, name: str, nonce: bytes, change: UserChange, password: bytes) -> Fact:
-        """The fact to gossip that creates a user; `password` is already hashed.
+    def creation_gossip_record(
+        self, name: str, nonce: bytes, change: UserChange, password: bytes
+    ) -> GossipRecord:
+        """The gossip record to gossip that creates a user; `password` is already hashed.
 
         Raises:
             BadRequest: the name is taken or not valid, there are too many, or `change` is invalid.
@@ -142,25 +144,27 @@ class UserRegistry:
                 " user"
             )
         record = self._records.get(name, UserRecord()).as_created(nonce)
-        return self._changed_user_fact(name, record, change, password)
+        return self._changed_user_gossip_record(name, record, change, password)
 
-    def change_fact(self, name: str, change: UserChange, password: bytes | None) -> Fact:
-        """The fact to gossip that changes a user; `password` is the hash of a new one, if any.
+    def change_gossip_record(
+        self, name: str, change: UserChange, password: bytes | None
+    ) -> GossipRecord:
+        """The record to gossip that changes a user; `password` is the hash of a new one, if any.
 
         Raises:
             BadRequest: there is no such user, or a part of the change would have no effect.
         """
         self.user(name)
-        return self._changed_user_fact(name, self._records[name], change, password)
+        return self._changed_user_gossip_record(name, self._records[name], change, password)
 
-    def removal_fact(self, name: str) -> Fact:
-        """The fact to gossip that removes a user. Raises `UnknownUser` if there is none."""
+    def removal_gossip_record(self, name: str) -> GossipRecord:
+        """The record to gossip that removes a user. Raises `UnknownUser` if there is none."""
         self.user(name)
-        return user_fact(name, self._records[name].as_removed())
+        return user_gossip_record(name, self._records[name].as_removed())
 
-    def _changed_user_fact(
+    def _changed_user_gossip_record(
         self, name: str, record: UserRecord, change: UserChange, password: bytes | None
-    ) -> Fact:
+    ) -> GossipRecord:
         held = record.unrevoked_values
         values: dict[Name, bytes | None] = {_entry_of(grant): b"" for grant in change.grant}
         for grant in change.revoke:
@@ -189,14 +193,16 @@ class UserRegistry:
         if change.requests_per_s is not None:
             values[_RATE] = change.requests_per_s.to_bytes(4, "big")
         record = record.with_values(values)
-        fact = user_fact(name, record)
+        gossip_record = user_gossip_record(name, record)
         used_bytes = _used_bytes(name, record)
         is_crowded = sum(self._sizes_bytes.values()) > 2 * ALL_BYTES_MAX
-        if (is_crowded or len(fact.body) - used_bytes > _REVOKED_BYTES_MAX) and self._may_compact():
-            fact = user_fact(name, record.without_revoked_grants())
+        if (
+            is_crowded or len(gossip_record.body) - used_bytes > _REVOKED_BYTES_MAX
+        ) and self._may_compact():
+            gossip_record = user_gossip_record(name, record.without_revoked_grants())
         if change.grant:  # only new grants are size-checked, so that revoking always works
-            self._check_size(name, used_bytes, len(fact.body))
-        return fact
+            self._check_size(name, used_bytes, len(gossip_record.body))
+        return gossip_record
 
     def _check_size(self, name: str, used_bytes: int, size_bytes: int) -> None:
         if _usage(used_bytes, self._used_bytes | {name: used_bytes}) > 1:
@@ -229,7 +235,7 @@ def _usage(user_bytes: int, bytes_by_user: Mapping[str, int]) -> float:
 
 
 def _used_bytes(name: str, record: UserRecord) -> int:
-    return len(user_fact(name, record.without_revoked_grants()).body)
+    return len(user_gossip_record(name, record.without_revoked_grants()).body)
 
 
 def _entry_of(grant: Grant) -> Name:

@@ -30,7 +30,7 @@ class RegionsFeature(HttpFeature):
             ctx,
             RegionServices(view, node.stores, send, node.chunks, local, link),
             node.time,
-            node.facts,
+            node.gossip_records,
             node.publisher,
             node.flusher,
             (node.maintenance.tombstones, node.maintenance.expired),

@@ -149,7 +149,7 @@ class AntiEntropy(Part):
         self._wake.set()
 
     def _add_returned(self) -> None:
-        """Queue an exchange with each peer that became reachable; after a move, with all peers."""
+        """Queue an exchange with each peer that became reachable, or all after a rebalance."""
         reachable = self._view.reachable & self._view.co_replicas()
         self._due += sorted(reachable - self._reachable - set(self._due))
         self._reachable = reachable

@@ -1,6 +1,6 @@
 """Compares a key whose record was lost with all its other primaries (`storage/unverified_keys.py`).
 
-This restores a single key, just as a rebuild (*refill*) restores a whole lost disk. All other
+This restores a single key, just as a rebuild (*rebuild*) restores a whole lost disk. All other
 primaries must be asked, because a write that this node has acknowledged and then lost may survive
 on only one of them.
 """
@@ -66,6 +66,6 @@ class LostKeyVerifier(Part):
         if not (primaries and others <= view.reachable):
             return
         for node in sorted(others):
-            await self._puller.pull(node, [key], TransferKind.REFILL)
+            await self._puller.pull(node, [key], TransferKind.REBUILD)
         if (primaries, losses) == (view.primaries(key), keys[key]):
             self._unverified.mark_verified(key)

@@ -14,12 +14,12 @@ from dynamo.node.membership.bucket_properties import BucketPropertyEditor
 from dynamo.node.membership.bucket_types import BucketTypeManager
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gate import MembershipGate
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
 from dynamo.node.membership.lag_monitor import LagMonitor
 from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.node.membership.own_record import OwnMemberRecord
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.membership.removal import NodeRemover
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.membership.seed_check import SeedCheck
@@ -131,13 +131,13 @@ class LowerLayers:
         properties = PropertyRegistry(
             ctx.cluster.types,
             ctx.cluster.bucket_defaults,
-            # All nodes must derive identical gossiped facts from the bucket types in the settings,
+            # All nodes must derive identical gossip records from the bucket types in the settings,
             # so they all name the same creator (`claimant`): the lowest node id.
             claimant=min([ctx.me, *ctx.config.named_seeds]),
             shows_built_in=bool(ctx.config.redis_port),
         )
         self.view = view = ClusterView(ctx.me, ctx.cluster.partitions, properties)
-        self.facts = FactStore(engine, view.facts)
+        self.gossip_records = GossipRecordStore(engine, view.gossip_records)
         self.stores = Stores(ctx, view, engine)
         self.modes = UpdateModeSelector(view, self.stores.objects)
         self.lineage_tracker = LineageTracker(view, engine, lineage, started)
@@ -154,7 +154,7 @@ class LowerLayers:
         self.gate = MembershipGate(
             ctx,
             view,
-            stores.refill,
+            stores.rebuild,
             stores.engine,
             lock,
             tracker,
@@ -162,9 +162,9 @@ class LowerLayers:
             disk=lambda: votes.disk_id,
         )
         program = partial(own_release_info, lock, level_max)
-        self.rollback_check = RollbackCheck(view, stores.refill, self.gate)
+        self.rollback_check = RollbackCheck(view, stores.rebuild, self.gate)
         self.links = PeerLinks(ctx, view, self.gate, wire, tracker.lineage, program)
-        self.publisher = FactPublisher(view, self.facts, self.links.gossip)
+        self.publisher = GossipRecordPublisher(view, self.gossip_records, self.links.gossip)
 
     def _build_senders(self) -> None:
         """Build the layers that an outgoing request passes, as listed in `peers/dispatch.py`."""
@@ -172,7 +172,7 @@ class LowerLayers:
         view = self.view
         objects = self.stores.objects
         state_bytes_max = ctx.config.siblings_bytes_max
-        epochs = EpochSynchroniser(view, self.facts, self.links.peers)
+        epochs = EpochSynchroniser(view, self.gossip_records, self.links.peers)
         self._slow_link_sender = SlowLinkSender(
             ctx, self.links.peers, self.stores.watch, self.links.heartbeats.usual_round_trip_s
         )
@@ -184,7 +184,7 @@ class LowerLayers:
         )
         self._handlers: HandlerTable = {}
         self._lost_flushes = LostFlushCheck(
-            ctx, view, self.stores.refill, self._votes, self.links.gossip, epochs.send
+            ctx, view, self.stores.rebuild, self._votes, self.links.gossip, epochs.send
         )
         self.dispatch = RequestDispatcher(
             view,
@@ -221,7 +221,9 @@ class LowerLayers:
         self.replica = Replica(ctx, self.time, stores, acceptor)
         self.awaited_hints = AwaitedHints(ctx, view, send, self.stragglers)
         self.dispatch.awaited_hints = self.awaited_hints
-        self._guard = FlushAgreementGuard(ctx, view, self.facts, stores.refill, self.links.gossip)
+        self._guard = FlushAgreementGuard(
+            ctx, view, self.gossip_records, stores.rebuild, self.links.gossip
+        )
 
     def _build_membership(self, level_max: int) -> None:
         ctx = self.ctx
@@ -232,7 +234,7 @@ class LowerLayers:
         self._own = OwnMemberRecord(
             ctx,
             view,
-            self.stores.refill,
+            self.stores.rebuild,
             links.peers,
             self.gate,
             start=self.lineage_tracker.lineage.last_start,
@@ -249,12 +251,14 @@ class LowerLayers:
         self.upgrade.on_prepared.append(links.disconnect_refused_peers)
         self.bucket_properties = BucketPropertyEditor(view, publisher)
         self.bucket_types = BucketTypeManager(
-            ctx, view, self.facts, links.peers, links.gossip, publisher
+            ctx, view, self.gossip_records, links.peers, links.gossip, publisher
         )
         self._type_fence = TypeFence(view, self.stores, self.cluster_ms)
-        self._stranded_keys = StrandedKeyCheck(view, self.stores, self.facts, self.cluster_ms)
+        self._stranded_keys = StrandedKeyCheck(
+            view, self.stores, self.gossip_records, self.cluster_ms
+        )
         self.type_remover = TypeRemover(
-            ctx, view, self.stores, self.facts, send, publisher, self.bucket_types
+            ctx, view, self.stores, self.gossip_records, send, publisher, self.bucket_types
         )
         self.user_publisher = UserPublisher(view, send, publisher)
         self._lag_monitor = LagMonitor(

@@ -67,7 +67,7 @@ def _link_round_trip_s(heartbeats: Heartbeats, stores: Stores, peer: NodeId) -> 
     rebuild, the node has only just measured the route, so such a delay is a queue.
     """
     recent_s = min(heartbeats.recent_round_trips_s(peer))
-    is_longer = recent_s >= _LONG_ROUTE_S and stores.refill.has_all_data
+    is_longer = recent_s >= _LONG_ROUTE_S and stores.rebuild.has_all_data
     return recent_s if is_longer else heartbeats.usual_round_trip_s(peer)
 
 

@@ -1,10 +1,10 @@
 """Puts together the parts with which a cluster is founded, grows and shrinks (`placement/`).
 
-plans, move_driver             choose the next placement, on command or because it is due
+plans, rebalance_driver             choose the next placement, on command or because it is due
     |
 progress_poller, proposer      ask all nodes for their progress; run the vote
     |
-new_replicas, decommissioner   this node's own part in a move: copy partitions, or leave
+new_replicas, decommissioner   this node's own part in a rebalance: copy partitions, or leave
 """
 
 import logging
@@ -16,32 +16,36 @@ from typing import Final
 
 from dynamo.core.cluster.placement import NAME, PlacementMember, PlacementRole, QuorumUnit
 from dynamo.core.rebalancing.lanes import Alignment
-from dynamo.core.rebalancing.move_progress import OBSTACLE_CHARS_MAX, ChunkProgress, MoveProgress
+from dynamo.core.rebalancing.rebalance_progress import (
+    OBSTACLE_CHARS_MAX,
+    ChunkProgress,
+    RebalanceProgress,
+)
 from dynamo.core.rebalancing.transitions import founding_placement
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.cluster_view import GOSSIP_RECORDS_MAX, ClusterView
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.part import Part
 from dynamo.node.placement.decommissioner import Decommissioner
-from dynamo.node.placement.move_driver import MoveDriver
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.placement.plans import MembershipPlanner
-from dynamo.node.placement.progress_poller import MoveProgressPoller
+from dynamo.node.placement.progress_poller import RebalanceProgressPoller
 from dynamo.node.placement.proposer import Proposer
+from dynamo.node.placement.rebalance_driver import RebalanceDriver
 from dynamo.node.placement.spread_verifier import SpreadVerifier
 from dynamo.node.placement.voter import Voter
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.copy_budget import CopyBudget
-from dynamo.node.streaming.copy_rate import MoveMeter, RefillMeter
+from dynamo.node.streaming.copy_rate import RebalanceMeter, RebuildMeter
 from dynamo.node.streaming.new_replicas import IncomingPartitionCopier
 from dynamo.node.streaming.orphans import OrphanCleaner
 from dynamo.node.streaming.partition_copier import FetchPromises, PartitionCopier
 from dynamo.node.streaming.partition_inventory import PartitionInventory
 from dynamo.node.streaming.range_streamer import RangeStreamer
-from dynamo.node.streaming.refiller import Refiller
+from dynamo.node.streaming.rebuilder import Rebuilder
 from dynamo.node.streaming.state_puller import StatePuller
 
 log = logging.getLogger(__name__)
@@ -68,7 +72,7 @@ class RebalancingParts:
         view: ClusterView,
         stores: Stores,
         send: Send,
-        publisher: FactPublisher,
+        publisher: GossipRecordPublisher,
         voter: Voter,
         replica: Replica,
         puller: StatePuller,
@@ -81,7 +85,7 @@ class RebalancingParts:
     ) -> None:
         self._view = view
         self._engine = stores.engine
-        self._refill = stores.refill
+        self._rebuild = stores.rebuild
         self._publisher = publisher
         self._wall_ms = ctx.wall_ms
         self._chunk_progress = chunk_progress
@@ -92,26 +96,26 @@ class RebalancingParts:
         view.on_placement.append(self._warn_if_setting_is_overridden)
         self._planner = planner
         state = PlacementRole.WAITS if ctx.config.join == "ask" else PlacementRole.STAYS
-        self._seat = PlacementMember(
+        self._member = PlacementMember(
             ctx.config.weight, ctx.config.zone, state=state, machine=ctx.config.machine
         )
         self.voter = voter
         budget = CopyBudget(ctx, view)
-        meter = RefillMeter(ctx.clock_s, lambda: puller.pulled_bytes)
+        meter = RebuildMeter(ctx.clock_s, lambda: puller.pulled_bytes)
         streaming = RangeStreamer(ctx, view, stores.objects, puller, budget)
         copier = PartitionCopier(ctx, view, stores, send, puller, streaming, budget, fetch_promises)
-        refiller = Refiller(ctx, view, stores, copier, meter)
-        puller.on_chunks.append(refiller.note_partial_progress)
-        ctx.slow_links.on_piece_fetched.append(refiller.note_partial_progress)
-        self._pace = MoveMeter(stores.engine, ctx.clock_s)
+        rebuilder = Rebuilder(ctx, view, stores, copier, meter)
+        puller.on_chunks.append(rebuilder.note_partial_progress)
+        ctx.slow_links.on_piece_fetched.append(rebuilder.note_partial_progress)
+        self._pace = RebalanceMeter(stores.engine, ctx.clock_s)
         self.incoming_moves = IncomingPartitionCopier(view, send, copier, self._pace)
         self.decommissioner = Decommissioner(ctx, view, stores, send, replica)
-        self.progress_poller = MoveProgressPoller(
+        self.progress_poller = RebalanceProgressPoller(
             view, send, self._progress, ctx.config.named_seeds.keys()
         )
         proposer = Proposer(ctx, view, send, publisher, self.voter)
         self.plans = MembershipPlanner(ctx, view, self.progress_poller, proposer, planner)
-        self._move_driver = MoveDriver(ctx, view, self.progress_poller, proposer, planner)
+        self._rebalance_driver = RebalanceDriver(ctx, view, self.progress_poller, proposer, planner)
         self._spread_verifier = SpreadVerifier(
             ctx, view, stores.hints, self.progress_poller, copier
         )
@@ -122,21 +126,21 @@ class RebalancingParts:
             self.decommissioner,
             self.progress_poller,
             self.plans,
-            self._move_driver,
+            self._rebalance_driver,
             self._spread_verifier,
             streaming,
-            refiller,
+            rebuilder,
             PartitionInventory(ctx, stores, budget, page_bytes_max=puller.page_bytes_max),
         ]
 
-    def _progress(self) -> MoveProgress:
+    def _progress(self) -> RebalanceProgress:
         self.voter.store_disk_id()
-        seat = self._seat
+        member = self._member
         copying = self.incoming_moves
         size = self._engine.size
-        return MoveProgress(
+        return RebalanceProgress(
             epoch=self._view.ring.epoch,
-            seat=seat._replace(voter=self.voter.disk_id),
+            seat=member._replace(voter=self.voter.disk_id),
             born_ms=placement.born_ms if (placement := self._view.ring.placement) else None,
             copied=frozenset(copying.copied_partitions),
             chunks=self._chunk_progress(),
@@ -146,13 +150,13 @@ class RebalancingParts:
             failing=copying.failing_sources,
             is_empty=self.decommissioner.is_empty,
             is_undecided=self.voter.has_pending_proposal,
-            refills=self._refill.source_count_left > 0,
-            facts=self._view.facts.hash,
+            refills=self._rebuild.source_count_left > 0,
+            facts=self._view.gossip_records.hash,
             held_bytes=size.held_bytes,
             room_bytes=max(size.room_bytes, 0),
             wants_machine_quorums=self._wants_machine_quorums,
             spread_stage=self._spread_verifier.stage,
-            disk_space=self._engine.disk_space if seat.machine else None,
+            disk_space=self._engine.disk_space if member.machine else None,
         )
 
     def _warn_if_setting_is_overridden(self) -> None:
@@ -170,7 +174,7 @@ class RebalancingParts:
         """Why this node cannot make progress in a membership change; "" if nothing has failed."""
         if self.decommissioner.is_dismissed:
             return self._orphans.obstacle or self.decommissioner.obstacle
-        return self.incoming_moves.obstacle or self._move_driver.obstacle
+        return self.incoming_moves.obstacle or self._rebalance_driver.obstacle
 
     async def try_found_cluster(self) -> None:
         """Try to found the cluster: make the first partition placement, from the nodes present.
@@ -182,7 +186,7 @@ class RebalancingParts:
         told = await self.progress_poller.progress_by_node()
         if (
             view.ring.placement
-            or view.facts.get(NAME)
+            or view.gossip_records.get(NAME)
             or any(progress.epoch for progress in told.values())
         ):
             return
@@ -204,7 +208,7 @@ class RebalancingParts:
             node: progress.seat._replace(state=PlacementRole.STAYS)
             for node, progress in ready.items()
         }
-        if not any(seat.takes_partitions for seat in members.values()):
+        if not any(member.takes_partitions for member in members.values()):
             if self._founding_tries == FOUNDING_TRIES + 1:
                 log.warning(
                     "cluster creation is waiting: at least one node must have a weight above 0"
@@ -223,6 +227,8 @@ class RebalancingParts:
         placement = await self._planner.run(deal)
         if counts_machines:
             placement = replace(placement, quorum_unit=QuorumUnit.MACHINE)
-        if not (view.ring.placement or view.facts.get(NAME)):
+        if not (view.ring.placement or view.gossip_records.get(NAME)):
             with suppress(OutcomeUnknown):
-                await self._publisher.publish(placement.to_fact(), peers_max=FACTS_MAX)
+                await self._publisher.publish(
+                    placement.to_gossip_record(), peers_max=GOSSIP_RECORDS_MAX
+                )

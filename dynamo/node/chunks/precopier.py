@@ -20,7 +20,7 @@ from typing import Final
 
 from dynamo.core.chunks.heads import bytes_with_chunks, root_chunk_ids_in_encoded
 from dynamo.core.cluster.placement import Replicas
-from dynamo.core.rebalancing.move_progress import ChunkProgress, copy_sources_of
+from dynamo.core.rebalancing.rebalance_progress import ChunkProgress, copy_sources_of
 from dynamo.errors import DynamoError, StorageError
 from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.context import NodeContext

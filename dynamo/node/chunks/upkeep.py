@@ -58,7 +58,7 @@ class ChunkUpkeep(Part):
         self._view = view
         self._objects = stores.objects
         self._run_step = stores.engine.steps.run
-        self._refill = stores.refill
+        self._rebuild = stores.rebuild
         self._store = stores.objects.chunks
         self._ask = partial(call_all, send, timeout_s=ctx.config.replica_timeout_s)
         self._pacer = ctx.pacer
@@ -136,7 +136,7 @@ class ChunkUpkeep(Part):
     def _pin_awaits_root_record(self, chunks: KeyChunks, pin: ChunkPin) -> bool:
         """Whether a pin protects chunks that were copied here ahead of their key's root record.
 
-        Such a pin is kept until the partition move or refill that will bring the root record has
+        Such a pin is kept until the partition move or rebuild that will bring the root record has
         ended. Only the pins of the key's latest transfer and of unfinished transfers count.
         """
         placement = self._view.ring.placement
@@ -144,7 +144,7 @@ class ChunkUpkeep(Part):
             return False
         targets = placement.targets.get(int.from_bytes(chunks.storage_key[:PARTITION_BYTES]), ())
         return (
-            self._view.me in targets or not self._refill.has_all_data
+            self._view.me in targets or not self._rebuild.has_all_data
         ) and not chunks.newest_roots()
 
     # -- sweeping --------------------------------------------------------------------------------

@@ -68,6 +68,6 @@ class EmptyGateways:
             return set()
         return {
             node
-            for node, seat in placement.members.items()
-            if seat.state is PlacementRole.STAYS and not seat.weight
+            for node, member in placement.members.items()
+            if member.state is PlacementRole.STAYS and not member.weight
         } - placement.replica_nodes

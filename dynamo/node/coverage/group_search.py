@@ -85,7 +85,7 @@ class GroupSearch(IndexSearch):
         if not announced <= self._announced:
             self._announced |= announced
             return None
-        if not answered.difference(preference.newcomers):
+        if not answered.difference(preference.joining_replicas):
             if self._overload is not None:  # the primary is running, so a retry will do better
                 raise self._overload
             self._completeness.is_partial = self._completeness.is_from_stand_ins = True
@@ -107,7 +107,7 @@ class GroupSearch(IndexSearch):
         primaries = sorted(
             (slot for slot in slots if slot.stands_in_for is None),
             key=lambda slot: (
-                slot.node in preference.newcomers,
+                slot.node in preference.joining_replicas,
                 slot.node in view.lagging or slot.node in self._late,
                 slot.node != view.me,
             ),

@@ -57,7 +57,7 @@ class KeyCounter(Part):
     ) -> None:
         self._view = view
         self._objects = stores.objects
-        self._refill = stores.refill
+        self._rebuild = stores.rebuild
         self._key_lister = listing
         self._time = time
         self._send = send
@@ -165,7 +165,7 @@ class KeyCounter(Part):
                 "invalid key count request: partition, conflict policy or key range is out of"
                 " bounds"
             )
-        if not self._refill.has_all_data:
+        if not self._rebuild.has_all_data:
             raise NotReady("some keys may have been lost with the disk")
         objects = self._objects
         whole = partition_prefix(request.partition) + request.bucket

@@ -153,7 +153,7 @@ class IndexSearch:
         primaries = preference.primaries
         usable = sorted(
             (node for node in primaries if node in view.reachable and node not in coverage.failed),
-            key=lambda node: (node in preference.newcomers, node < view.me, node),
+            key=lambda node: (node in preference.joining_replicas, node < view.me, node),
         )
         reliable = [node for node in usable if coverage.is_reliable(node)]
         needs = coverage.requirements_for(preference)

@@ -95,7 +95,7 @@ class LocalRangeQueryHandler(Part):
         self._engine = stores.engine
         self._objects = stores.objects
         self._terms = stores.terms
-        self._refill = stores.refill
+        self._rebuild = stores.rebuild
         self._now_ms = time.synchronised_now_ms
         self._cache = IndexRowsCache(self._now_ms, lambda: asyncio.get_running_loop().time())
 
@@ -133,7 +133,7 @@ class LocalRangeQueryHandler(Part):
 
     def _find(self, request: _Request) -> RowsPage:
         self._check(request)
-        if not self._refill.has_all_data:
+        if not self._rebuild.has_all_data:
             raise Corrupted("some keys may have been lost with the disk")
         if request.field != KEYS and not self._terms.is_complete:
             raise NotReady("values written before the upgrade are still being indexed")

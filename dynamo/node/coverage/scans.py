@@ -256,7 +256,7 @@ class ListingContext:
                 slot.stands_in_for is not None,
                 not self.is_reliable(slot.node),
                 slot.node in self.failed,
-                slot.node in preference.newcomers,
+                slot.node in preference.joining_replicas,
                 slot.node in view.lagging and not self.buckets_only,
                 # Prefer this node, except when listing buckets. Then keep the primaries' order: a
                 # bucket with a lower n_val than its type is only on the first primaries.

@@ -118,7 +118,9 @@ class Flusher(Part):
             request = RegionGeneration(shared.origin, bucket, number, list(among))
             held = await self._hooks.ask_region(region, request, ROUND_S_MAX + 1)
             if held.number > number:
-                self._view.merge_fact(_numbered(generation, held.number).to_fact())
+                self._view.merge_gossip_record(
+                    _numbered(generation, held.number).to_gossip_record()
+                )
         except DynamoError as error:
             raise NotReady(
                 f"cannot flush {shared} without region {region_config.name_of(region)} (see"
@@ -164,7 +166,7 @@ class Flusher(Part):
         ):
             await self._quorum.store([generation])
         else:
-            self._view.merge_fact(generation.to_fact())
+            self._view.merge_gossip_record(generation.to_gossip_record())
             if not self._generations.is_generation_on_disk(request.key):
                 raise NotReady(f"{self._view.me} is still storing the bucket's new generation")
         self._check_asker(request, incoming)
@@ -198,4 +200,4 @@ def _numbered(generation: Generation, number: int) -> Generation:
     """
     if not 0 <= number <= GENERATION_MAX:
         raise ProtocolError(f"{number} is not a valid generation number")
-    return decode_generation(generation._replace(number=number).to_fact())
+    return decode_generation(generation._replace(number=number).to_gossip_record())

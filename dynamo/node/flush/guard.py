@@ -9,15 +9,15 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
 
-from dynamo.core.cluster.facts import GENERATION, decode_fact
+from dynamo.core.cluster.gossip_records import GENERATION, decode_gossip_record
 from dynamo.core.ids import TAG_BYTE, NodeId, is_within_one_bucket
 from dynamo.core.objects.generations import decode_generation
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.refill import RefillTracker
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
+from dynamo.node.membership.rebuild import RebuildTracker
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.transfers.message_sizes import payload_bytes
 from dynamo.rpc.lanes import Lane
@@ -47,19 +47,19 @@ class FlushAgreementGuard(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        facts: FactStore,
-        refill: RefillTracker,
+        gossip_records: GossipRecordStore,
+        rebuild: RebuildTracker,
         gossip: Gossip,
     ) -> None:
         self._view = view
         self._generations = view.generations
-        self._fact_store = facts
+        self._gossip_record_store = gossip_records
         self._gossip = gossip
-        self._refill = refill
+        self._rebuild = rebuild
         self._tasks = ctx.tasks
         self._held: dict[NodeId, list[tuple[Respond, _Outcome]]] = {}
         self._held_bytes = Counter[NodeId]()
-        facts.on_stored.append(view.generations.record_fact_on_disk)
+        gossip_records.on_stored.append(view.generations.record_gossip_record_on_disk)
 
     def handlers(self) -> Handlers:
         return {StoreGenerations: self._store}
@@ -71,17 +71,19 @@ class FlushAgreementGuard(Part):
             except DynamoError as error:
                 incoming.respond(error)
             else:
-                incoming.respond(GenerationsStored(not self._refill.has_all_data))
+                incoming.respond(GenerationsStored(not self._rebuild.has_all_data))
 
-        heard = [decode_generation(decode_fact(encoded)) for encoded in request.facts]
+        heard = [
+            decode_generation(decode_gossip_record(encoded)) for encoded in request.gossip_records
+        ]
         for generation in heard:
-            self._view.merge_fact(generation.to_fact())
+            self._view.merge_gossip_record(generation.to_gossip_record())
         self._tasks.spawn(answer(), "storing generations")
 
     async def _save(self, buckets: Iterable[bytes]) -> None:
         for bucket in buckets:
             if not self._generations.is_generation_on_disk(bucket):
-                await self._fact_store.save_durably(GENERATION + bucket)
+                await self._gossip_record_store.save_durably(GENERATION + bucket)
 
     def delay_reply_if_flush_missed(
         self, request: Request[Any], incoming: IncomingCall

@@ -3,8 +3,8 @@
 A flush may have counted on this node's disk (rule 1 of `core/objects/generations.py`). Together
 with a node that missed the flush, it could then acknowledge a write in the flushed generation, or
 complete a sloppy read of it. So it neither sends nor accepts a bucket's writes, and answers none of
-its reads, until it has exchanged facts with *witnesses* that cannot all have missed a flush of that
-bucket. With the default quorums, any two witnesses are enough.
+its reads, until it has exchanged gossip records with *witnesses* that cannot all have missed a
+flush of that bucket. With the default quorums, any two witnesses are enough.
 
 A witness serves partitions, because a gateway or a new node may have started after the flush. It is
 not being rebuilt either, since it could have forgotten the flush too. A node that has reached all
@@ -25,7 +25,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.flush.quorum import can_flush_without
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.refill import RefillTracker
+from dynamo.node.membership.rebuild import RebuildTracker
 from dynamo.node.placement.voter import VoteRecord
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, Request
 from dynamo.rpc.messages.generations import StoreGenerations
@@ -51,7 +51,7 @@ class LostFlushCheck:
         self,
         ctx: NodeContext,
         view: ClusterView,
-        refill: RefillTracker,
+        rebuild: RebuildTracker,
         votes: VoteRecord,
         gossip: Gossip,
         send: Send,
@@ -59,7 +59,7 @@ class LostFlushCheck:
         self.has_passed = False
         self._tasks = ctx.tasks
         self._view = view
-        self._refill = refill
+        self._rebuild = rebuild
         self._votes = votes
         self._gossip = gossip
         self._send = send
@@ -128,7 +128,7 @@ class LostFlushCheck:
         if self._view.ring.placement is None:
             return frozenset()
         unheard: Set[NodeId] = frozenset()
-        if self._has_new_disk or not self._refill.has_all_data:
+        if self._has_new_disk or not self._rebuild.has_all_data:
             unheard = self._other_voters() - self._gossip.synced_peers
         if not unheard:
             self.has_passed = self._has_joined
@@ -139,7 +139,7 @@ class LostFlushCheck:
         fields: Any = request  # `fence` says which fields the request has
         has_keys = request.fence in (EpochCheck.KEY, EpochCheck.KEYS)
         # A batch skips the keys that this node may have lost, so each is read with `ReplicaGet`.
-        is_read = type(request) is ReplicaGet and not self._refill.has_all_data
+        is_read = type(request) is ReplicaGet and not self._rebuild.has_all_data
         if not (is_read or (request.is_write and has_keys)) or fields.epoch == ANY_EPOCH:
             return None
         if not (unheard := self._unheard_peers()):
@@ -156,7 +156,7 @@ class LostFlushCheck:
     def _knows_flushes(self, bucket: bytes) -> bool:
         """Whether every flush of a bucket has needed one of the witnesses."""
         view, witnesses = self._view, self._witnesses
-        inputs = view.facts.hash, view.ring.epoch, len(witnesses)
+        inputs = view.gossip_records.hash, view.ring.epoch, len(witnesses)
         if inputs != self._cached_inputs or len(self._verdicts) >= CACHED_BUCKETS_MAX:
             self._cached_inputs = inputs
             self._verdicts.clear()

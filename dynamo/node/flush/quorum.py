@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence, Set
 from typing import Final
 
-from dynamo.core.cluster.facts import encode_fact
+from dynamo.core.cluster.gossip_records import encode_gossip_record
 from dynamo.core.ids import NodeId, decode_bucket
 from dynamo.core.objects.generations import Generation
 from dynamo.core.quorums.requirements import scaled_quorum
@@ -78,12 +78,14 @@ class FlushQuorum:
         view = self._view
         until_s = self._clock_s() + ROUND_S_MAX
         buckets = [generation.bucket for generation in generations]
-        facts = [
-            encode_fact(generation.to_fact()) for generation in generations if generation.number
+        gossip_records = [
+            encode_gossip_record(generation.to_gossip_record())
+            for generation in generations
+            if generation.number
         ]
         while not (missing := self._missing(buckets, dict.fromkeys(view.reachable, False))):
             try:
-                missing = await self._ask_all(buckets, facts, until_s)
+                missing = await self._ask_all(buckets, gossip_records, until_s)
             except StaleEpoch:
                 missing = view.peers() or {view.me}
             if not missing:
@@ -117,7 +119,7 @@ class FlushQuorum:
         )
 
     def _missing(self, buckets: Sequence[bytes], may_lack: dict[NodeId, bool]) -> Set[NodeId]:
-        """The nodes that are silent or being refilled; empty if the flush can do without them."""
+        """The nodes that are silent or being rebuilt; empty if the flush can do without them."""
         view = self._view
         nodes = {view.me, *view.peers(), *view.placement.members} - view.removed_members()
         if nodes <= may_lack.keys():
@@ -130,12 +132,12 @@ class FlushQuorum:
         )
 
     async def _ask_all(
-        self, buckets: Sequence[bytes], facts: list[bytes], until_s: float
+        self, buckets: Sequence[bytes], gossip_records: list[bytes], until_s: float
     ) -> Set[NodeId]:
         """Send the generations to each reachable node once. Returns the nodes still needed."""
         view = self._view
         may_lack = dict[NodeId, bool]()
-        request = StoreGenerations(facts, view.ring.epoch)
+        request = StoreGenerations(gossip_records, view.ring.epoch)
 
         async def ask(node: NodeId) -> None:
             try:

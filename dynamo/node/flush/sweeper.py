@@ -14,7 +14,7 @@ from functools import partial
 from itertools import compress
 from typing import Final
 
-from dynamo.core.cluster.facts import GENERATION, Fact
+from dynamo.core.cluster.gossip_records import GENERATION, GossipRecord
 from dynamo.core.ids import TAG_START, key_tag
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError
@@ -60,7 +60,7 @@ class FlushedKeySweeper(Part):
         self._buckets_to_recheck = deque[bytes]()
         self._is_needed = asyncio.Event()
         self._dropped = 0
-        view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_gossip_record)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"flushed keys": self.step}
@@ -74,8 +74,8 @@ class FlushedKeySweeper(Part):
             Gauge("flushed_buckets_waiting", waiting, lambda: len(self._generations.unswept)),
         ]
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name[:1] == GENERATION:
+    def _on_gossip_record(self, record: GossipRecord) -> None:
+        if record.name[:1] == GENERATION:
             self._is_needed.set()
 
     async def step(self) -> None:

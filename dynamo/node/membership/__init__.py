@@ -1,1 +1,1 @@
-"""Cluster membership, failure detection, and the gossiped facts that all nodes share."""
+"""Cluster membership, failure detection, and the gossip records that all nodes share."""

@@ -2,18 +2,18 @@
 
 from collections.abc import Mapping
 
-from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket, NodeId
 from dynamo.errors import BadRequest
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.cluster_view import GOSSIP_RECORDS_MAX, ClusterView
 from dynamo.node.membership.property_checks import check_inherited_quorums, check_shares
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.publisher import GossipRecordPublisher
 
 
 class BucketPropertyEditor:
     """Changes the properties of buckets, and publishes the changes."""
 
-    def __init__(self, view: ClusterView, publisher: FactPublisher) -> None:
+    def __init__(self, view: ClusterView, publisher: GossipRecordPublisher) -> None:
         self._view = view
         self._publisher = publisher
 
@@ -29,10 +29,10 @@ class BucketPropertyEditor:
                 f"bucket name must be between 1 and {BUCKET_BYTES_MAX} bytes long, got"
                 f" {len(bucket.bucket)}"
             )
-        fact = self._view.properties.change_fact(bucket, changes, self._view.me)
+        record = self._view.properties.change_gossip_record(bucket, changes, self._view.me)
         check_inherited_quorums(self._view.properties, bucket, changes)
-        check_shares(self._view, bucket, fact)
-        return await self._publish(fact)
+        check_shares(self._view, bucket, record)
+        return await self._publish(record)
 
     async def reset(self, bucket: Bucket) -> list[NodeId]:
         """Reset a bucket to the properties of its type. Returns the same as `change`.
@@ -40,12 +40,12 @@ class BucketPropertyEditor:
         Raises:
             OutcomeUnknown: as for `change`.
         """
-        fact = self._view.properties.reset_fact(bucket, self._view.me)
-        if fact is not None:
-            check_shares(self._view, bucket, fact)
-            return await self._publish(fact)
+        record = self._view.properties.reset_gossip_record(bucket, self._view.me)
+        if record is not None:
+            check_shares(self._view, bucket, record)
+            return await self._publish(record)
         return []
 
-    async def _publish(self, fact: Fact) -> list[NodeId]:
-        confirmed = await self._publisher.publish(fact, peers_max=FACTS_MAX)
+    async def _publish(self, record: GossipRecord) -> list[NodeId]:
+        confirmed = await self._publisher.publish(record, peers_max=GOSSIP_RECORDS_MAX)
         return sorted(self._view.peers() - confirmed)

@@ -5,7 +5,7 @@ policy the others do not know. Before a node activates a type, therefore, every 
 must confirm that it has this version of the type on disk. A node that is down prevents this,
 because it might return without the type. Nodes that join at the same time are not missed: each
 confirmation lists all members that its node knows, and a joining node serves only after a node that
-knows it has sent it all gossiped facts (`node/membership/cluster_joiner.py`).
+knows it has sent it all gossip records (`node/membership/cluster_joiner.py`).
 
 Two nodes may activate a type at the same time. Each needs the other's confirmation, and a node that
 has activated a version rejects all other versions. A type therefore has only one set of properties
@@ -21,19 +21,24 @@ import asyncio
 import logging
 from collections.abc import Mapping
 
-from dynamo.core.buckets.bucket_types import decode_type, type_fact_name
+from dynamo.core.buckets.bucket_types import decode_type, type_gossip_record_name
 from dynamo.core.buckets.property_rules import coerce_properties, with_type_defaults
-from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
-from dynamo.core.cluster.membership import member_fact_name
+from dynamo.core.cluster.gossip_records import (
+    TYPE,
+    GossipRecord,
+    decode_gossip_record,
+    encode_gossip_record,
+)
+from dynamo.core.cluster.membership import member_gossip_record_name
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.reports.bucket_types import TypeStatus
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.cluster_view import GOSSIP_RECORDS_MAX, ClusterView
 from dynamo.node.membership.gossip import Gossip
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
 from dynamo.node.membership.property_checks import check_activation
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.part import Handlers, Part
 from dynamo.rpc.messages.membership import BucketTypeReply, StoreBucketType
 from dynamo.rpc.peers import Peers
@@ -55,15 +60,15 @@ class BucketTypeManager(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        facts: FactStore,
+        gossip_records: GossipRecordStore,
         peers: Peers,
         gossip: Gossip,
-        publisher: FactPublisher,
+        publisher: GossipRecordPublisher,
     ) -> None:
         self._type_defaults = ctx.cluster.type_defaults
         self._view = view
         self._publisher = publisher
-        self._fact_store = facts
+        self._gossip_record_store = gossip_records
         self._gossip = gossip
         self._peers = peers
         self._tasks = ctx.tasks
@@ -96,17 +101,19 @@ class BucketTypeManager(Part):
                 version; or the type is not on this node's disk yet.
         """
         registry = self._view.properties
-        is_anew = self._view.facts.get(type_fact_name(name)) is not None
-        fact = registry.type_creation_fact(name, {**self._type_defaults, **given}, self._view.me)
-        self.check_not_activating(fact)
-        await self._publisher.publish(fact)
+        is_anew = self._view.gossip_records.get(type_gossip_record_name(name)) is not None
+        record = registry.type_creation_gossip_record(
+            name, {**self._type_defaults, **given}, self._view.me
+        )
+        self.check_not_activating(record)
+        await self._publisher.publish(record)
         if is_anew:
-            await self._wait_for_confirmations(fact)
+            await self._wait_for_confirmations(record)
 
-    async def _wait_for_confirmations(self, fact: Fact) -> None:
-        """Ask all nodes to confirm the bucket type `fact`, so that none activates an older one."""
-        unconfirmed = await self.ask_to_confirm(fact)
-        if unconfirmed and not self._is_activated_meanwhile(fact):
+    async def _wait_for_confirmations(self, record: GossipRecord) -> None:
+        """Ask all nodes to confirm a bucket type, so that none activates an older record."""
+        unconfirmed = await self.ask_to_confirm(record)
+        if unconfirmed and not self._is_activated_meanwhile(record):
             unknown = OutcomeUnknown(
                 "the bucket type was recreated, but some nodes have not confirmed the change."
                 f" {_listed(unconfirmed)}. One of these nodes may be activating the old version;"
@@ -129,15 +136,17 @@ class BucketTypeManager(Part):
         if registry.is_type_created_at_run_time(name):
             # The caller may use the type through any node next. If another caller activated it,
             # that activation may not have reached them all yet.
-            await self._publisher.publish(registry.created_type_fact(name), peers_max=FACTS_MAX)
+            await self._publisher.publish(
+                registry.created_type_gossip_record(name), peers_max=GOSSIP_RECORDS_MAX
+            )
         return is_new
 
     async def _activate(self, name: bytes) -> None:
         registry = self._view.properties
-        fact = registry.created_type_fact(name)
-        await self._fact_store.save_durably(fact.name)
-        unconfirmed = await self.ask_to_confirm(fact)
-        if self._is_activated_meanwhile(fact):
+        record = registry.created_type_gossip_record(name)
+        await self._gossip_record_store.save_durably(record.name)
+        unconfirmed = await self.ask_to_confirm(record)
+        if self._is_activated_meanwhile(record):
             return
         if unconfirmed:
             raise BadRequest(
@@ -147,29 +156,29 @@ class BucketTypeManager(Part):
             )
         # Store the activation before the type is used. Otherwise a crash could forget it, and a
         # type that already has keys could be created again with other properties.
-        activation = registry.type_activation_fact(name, self._view.me)
+        activation = registry.type_activation_gossip_record(name, self._view.me)
         check_activation(self._view, name, activation)
-        self._types_being_activated.add(fact.name)
+        self._types_being_activated.add(record.name)
         try:
-            await self._fact_store.write(activation)
+            await self._gossip_record_store.write(activation)
         finally:
-            self._types_being_activated.discard(fact.name)
-        if self._is_activated_meanwhile(fact):
+            self._types_being_activated.discard(record.name)
+        if self._is_activated_meanwhile(record):
             return
         log.info("bucket type activated", extra={"bucket_type": name.decode()})
-        self._view.merge_fact(activation)
+        self._view.merge_gossip_record(activation)
 
-    def _is_activated_meanwhile(self, fact: Fact) -> bool:
+    def _is_activated_meanwhile(self, record: GossipRecord) -> bool:
         """Whether another node has activated this version of the type meanwhile.
 
         Raises:
             BadRequest: the type now has a different version, which this node may have confirmed.
         """
-        newest = self._view.facts.get(fact.name)
-        if newest == fact:
+        newest = self._view.gossip_records.get(record.name)
+        if newest == record:
             return False
         if newest is not None and (active := decode_type(newest)).active:
-            if active.given == decode_type(fact).given:
+            if active.given == decode_type(record).given:
                 return True
             raise BadRequest(
                 "the bucket type is already active with different properties; review its properties"
@@ -187,7 +196,7 @@ class BucketTypeManager(Part):
         registry = self._view.properties
         unconfirmed: Mapping[NodeId, str] = {}
         if not self._is_active(name) and registry.is_type_created_at_run_time(name):
-            unconfirmed = await self.ask_to_confirm(registry.created_type_fact(name))
+            unconfirmed = await self.ask_to_confirm(registry.created_type_gossip_record(name))
         properties = registry.properties_even_if_inactive(Bucket(name, b""))
         if properties is None:
             return None
@@ -206,7 +215,7 @@ class BucketTypeManager(Part):
 
     # -- confirmations ---------------------------------------------------------------------------
 
-    async def ask_to_confirm(self, fact: Fact) -> dict[NodeId, str]:
+    async def ask_to_confirm(self, record: GossipRecord) -> dict[NodeId, str]:
         """Ask all other nodes to confirm a type. Returns those that did not, with the reasons."""
         asked: dict[NodeId, str | None] = {}
         deadline_s = asyncio.get_running_loop().time() + ASK_S_MAX
@@ -215,56 +224,60 @@ class BucketTypeManager(Part):
             if left_s <= 0:
                 return dict.fromkeys(waiting, "timed out before the node could be contacted")
             answers = await asyncio.gather(
-                *(self._refusal(node, fact, min(left_s, CONFIRM_S_MAX)) for node in waiting)
+                *(self._refusal(node, record, min(left_s, CONFIRM_S_MAX)) for node in waiting)
             )
             asked |= zip(waiting, answers, strict=True)
         there = self._view.peers()
         return {node: why for node, why in asked.items() if why is not None and node in there}
 
-    async def _refusal(self, node: NodeId, fact: Fact, timeout_s: float) -> str | None:
+    async def _refusal(self, node: NodeId, record: GossipRecord, timeout_s: float) -> str | None:
         """Ask a node to confirm a type. Returns the reason if it does not, otherwise None."""
         try:
-            held = await self._peers.call(node, StoreBucketType(encode_fact(fact)), timeout_s)
-            if len(held.members) > FACTS_MAX:
-                raise ProtocolError(f"{node} reported more than {FACTS_MAX} members")
-            newest = decode_fact(held.fact)
-            if newest.name == fact.name:
-                self._view.merge_fact(newest)
+            held = await self._peers.call(
+                node, StoreBucketType(encode_gossip_record(record)), timeout_s
+            )
+            if len(held.members) > GOSSIP_RECORDS_MAX:
+                raise ProtocolError(f"{node} reported more than {GOSSIP_RECORDS_MAX} members")
+            newest = decode_gossip_record(held.gossip_record)
+            if newest.name == record.name:
+                self._view.merge_gossip_record(newest)
             if not self._knows_members(held.members):
                 await self._gossip.exchange(node, timeout_s)
             if not self._knows_members(held.members):
                 return "reports members that this node does not know"
         except DynamoError as error:
             return str(error)
-        return None if newest == fact else "has a different version of the bucket type"
+        return None if newest == record else "has a different version of the bucket type"
 
     def _knows_members(self, members: list[bytes]) -> bool:
-        return all(self._view.facts.get(name) is not None for name in members)
+        return all(self._view.gossip_records.get(name) is not None for name in members)
 
     async def store_and_confirm_type(self, request: StoreBucketType, respond: Respond) -> None:
         """Store the bucket type that a peer has sent, and confirm it to that peer."""
         try:
-            respond(await self._store_and_confirm(decode_fact(request.fact)))
+            respond(await self._store_and_confirm(decode_gossip_record(request.gossip_record)))
         except DynamoError as error:
             respond(error)
         except Exception:
             respond(OutcomeUnknown(f"{self._view.me} failed to confirm the bucket type"))
             raise
 
-    async def _store_and_confirm(self, fact: Fact) -> BucketTypeReply:
-        if fact.name[:1] != TYPE:
+    async def _store_and_confirm(self, record: GossipRecord) -> BucketTypeReply:
+        if record.name[:1] != TYPE:
             raise BadRequest("gossiped record is not a bucket type")
-        self.check_not_activating(fact)
-        self._view.merge_fact(fact)
-        await self._fact_store.save_durably(fact.name)
-        newest = self._view.facts.get(fact.name)
+        self.check_not_activating(record)
+        self._view.merge_gossip_record(record)
+        await self._gossip_record_store.save_durably(record.name)
+        newest = self._view.gossip_records.get(record.name)
         assert newest is not None, "the fact is not learnt"
         present = sorted(self._view.peers() | {self._view.me})
-        return BucketTypeReply(encode_fact(newest), [member_fact_name(node) for node in present])
+        return BucketTypeReply(
+            encode_gossip_record(newest), [member_gossip_record_name(node) for node in present]
+        )
 
-    def check_not_activating(self, fact: Fact) -> None:
+    def check_not_activating(self, record: GossipRecord) -> None:
         """Reject a new version of a bucket type while this node is storing its activation."""
-        if fact.name in self._types_being_activated:
+        if record.name in self._types_being_activated:
             raise NotReady(f"{self._view.me} is currently activating the bucket type")
 
 

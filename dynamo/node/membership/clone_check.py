@@ -7,23 +7,25 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from dynamo.core.cluster.facts import MEMBER, REGIONS, Fact
+from dynamo.core.cluster.gossip_records import MEMBER, REGIONS, GossipRecord
 from dynamo.core.cluster.lineage import without_start_number
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.ids import Address
-from dynamo.core.regions.facts import RegionFacts
+from dynamo.core.regions.gossip_records import RegionGossipRecords
 from dynamo.core.regions.region_config import NAME as REGION_CONFIG
 from dynamo.core.regions.region_config import RegionConfig
 from dynamo.errors import CodecError, HandshakeRefused, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
 from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.rpc.peers import Peers
 
 CHECK_S = 0.5
 
 
-async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore) -> None:
+async def forget_original_starts(
+    tracker: LineageTracker, gossip_record_store: GossipRecordStore
+) -> None:
     """After `dynamo detach`, make a cloned directory forget the original nodes' process starts.
 
     Otherwise it would reject the other clones. The clone is also unlinked from all regions, and
@@ -34,30 +36,32 @@ async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore)
         Overloaded: too many writes wait for the disk.
     """
     if tracker.lineage.knows_originals:
-        facts = list(fact_store.load())
+        gossip_records = list(gossip_record_store.load())
         # First store which buckets are blocked (fenced), then clear the region config naming them.
-        for changed in (_fences(facts), _without_starts(facts)):
-            await asyncio.gather(*map(fact_store.write, changed))
+        for changed in (_fences(gossip_records), _without_starts(gossip_records)):
+            await asyncio.gather(*map(gossip_record_store.write, changed))
         tracker.replace_lineage(replace(tracker.lineage, knows_originals=False))
 
 
-def _fences(facts: Iterable[Fact]) -> list[Fact]:
-    known = RegionFacts()
-    for fact in (candidate for candidate in facts if candidate.name[:1] == REGIONS):
+def _fences(gossip_records: Iterable[GossipRecord]) -> list[GossipRecord]:
+    known = RegionGossipRecords()
+    for gossip_record in (
+        candidate for candidate in gossip_records if candidate.name[:1] == REGIONS
+    ):
         with suppress(CodecError):
-            known.apply(fact)
-    return known.fences.fence_facts_after_restore(known.region_config)
+            known.apply(gossip_record)
+    return known.fences.fence_gossip_records_after_restore(known.region_config)
 
 
-def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
-    for fact in facts:
-        with suppress(CodecError):  # the node ignores such a fact at its start, too
-            if fact.name[:1] == MEMBER:
-                record = decode_member(fact)
-                yield replace(record, start=without_start_number(record.start)).to_fact()
+def _without_starts(gossip_records: Iterable[GossipRecord]) -> Iterable[GossipRecord]:
+    for gossip_record in gossip_records:
+        with suppress(CodecError):  # the node ignores such a gossip record at its start, too
+            if gossip_record.name[:1] == MEMBER:
+                record = decode_member(gossip_record)
+                yield replace(record, start=without_start_number(record.start)).to_gossip_record()
             # Clear the region config, or other regions would mistake the clone for its original.
-            elif fact.name == REGION_CONFIG:
-                yield RegionConfig().to_fact()
+            elif gossip_record.name == REGION_CONFIG:
+                yield RegionConfig().to_gossip_record()
 
 
 async def check_not_running_elsewhere(

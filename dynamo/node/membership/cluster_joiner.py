@@ -3,11 +3,11 @@
 A node that has its member record on disk republishes it with a higher incarnation. A new node
 contacts its seeds and announces that it is joining. As soon as it knows the cluster, it serves
 requests as a coordinator for keys that other nodes hold. The other nodes then move partitions to it
-(`placement/move_driver.py`).
+(`placement/rebalance_driver.py`).
 
-A node starts serving only after it has received all gossiped facts from another node, if any is
-reachable, because it would use the wrong bucket properties if some facts were missing. It keeps
-retrying for as long as any node responds.
+A node starts serving only after it has received all gossip records from another node, if any is
+reachable, because it would use the wrong bucket properties if some gossip records were missing. It
+keeps retrying for as long as any node responds.
 
 While there is no placement, only the seed with the lowest id may create one, and all other nodes
 wait for it. This ensures that only one node can found a cluster, even during a network partition.
@@ -20,7 +20,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Set
 
-from dynamo.core.cluster.membership import MemberState, member_fact_name
+from dynamo.core.cluster.membership import MemberState, member_gossip_record_name
 from dynamo.core.ids import NodeId
 from dynamo.core.reports import startup_waits
 from dynamo.core.reports.members import StartupWait
@@ -247,7 +247,7 @@ class ClusterJoiner:
         )
 
     async def _ask_seeds(self) -> None:
-        """Exchange facts with every connected seed, since a network partition may separate them.
+        """Exchange records with every connected seed, since a network partition may separate them.
 
         With more than `REDIALS_AT_ONCE` seeds, stop at the first full member: asking each in turn
         slows the joins of a large cluster.
@@ -260,10 +260,10 @@ class ClusterJoiner:
                 return
             if node in self._peers.connected_peers:
                 await self._ask(node)
-        if not self._has_all_facts():
+        if not self._has_all_gossip_records():
             await self._ask_one_of(self._informed_peers())
 
-    def _has_all_facts(self) -> bool:
+    def _has_all_gossip_records(self) -> bool:
         """Whether a full gossip exchange has succeeded, so that this node knows all metadata.
 
         While a member that holds partitions is connected, only an exchange with one counts.
@@ -291,7 +291,7 @@ class ClusterJoiner:
         return False
 
     async def _ask(self, node: NodeId) -> bool:
-        """Exchange facts with a node. Returns whether the exchange was complete."""
+        """Exchange gossip records with a node. Returns whether the exchange was complete."""
         try:
             await self._gossip.exchange(node)
         except DynamoError as error:
@@ -332,33 +332,33 @@ class ClusterJoiner:
             await self._pause()
 
     async def _contact_all(self) -> None:
-        """Dial all other nodes once, and exchange facts with one that responds.
+        """Dial all other nodes once, and exchange gossip records with one that responds.
 
         Without this, the node would use stand-ins for healthy peers that it has not dialled yet.
         After a downtime it would also serve with an outdated ring.
         """
-        if await self._dial_all() and not self._has_all_facts():
+        if await self._dial_all() and not self._has_all_gossip_records():
             await self._exchange_with_one_of(self._informed_peers)
             await self._dial_all()  # the exchange may have revealed new nodes
 
     async def _dial_all(self) -> bool:
-        """Dial all others and exchange facts with one. Returns whether any node was connected."""
+        """Dial all others and exchange records with one. Returns whether any node was connected."""
         met = False
         for _ in range(round(CONTACT_S / CHECK_S)):
             peers = self._view.peers()
             connected = peers & self._peers.connected_peers
             met = met or bool(connected)
-            if not self._has_all_facts():
+            if not self._has_all_gossip_records():
                 await self._ask_one_of(self._informed_peers())
             tried = all(
                 node in connected or self._peers.has_finished_a_dial(node) for node in peers
             )
-            if tried and (self._has_all_facts() or not met):
+            if tried and (self._has_all_gossip_records() or not met):
                 break
             await self._pause()
         return met
 
     async def _push_own_record(self) -> None:
-        fact = self._view.facts.get(member_fact_name(self._view.me))
-        assert fact is not None, "announce comes first"
-        await self._gossip.push(fact, peers_max=PUSH_PEERS_MAX)
+        gossip_record = self._view.gossip_records.get(member_gossip_record_name(self._view.me))
+        assert gossip_record is not None, "announce comes first"
+        await self._gossip.push(gossip_record, peers_max=PUSH_PEERS_MAX)

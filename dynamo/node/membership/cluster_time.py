@@ -285,9 +285,9 @@ class ClusterTime(Part):
         if placement is None:
             return {node: node for node in members}
         return {
-            node: seat.machine or node
-            for node, seat in placement.members.items()
-            if seat.weight and node in members
+            node: member.machine or node
+            for node, member in placement.members.items()
+            if member.weight and node in members
         }
 
     def _own_offset_ms(self) -> float:

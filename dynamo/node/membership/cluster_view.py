@@ -1,7 +1,7 @@
-"""The cluster as this node sees it: gossiped facts, members, ring, and the reachable nodes.
+"""The cluster as this node sees it: gossip records, members, ring, and the reachable nodes.
 
-Facts (records of cluster metadata) arrive by gossip and converge on all nodes. One of them is the
-placement, from which the ring is derived once the placement is on disk (`peers/epochs.py`).
+Gossip records (records of cluster metadata) arrive by gossip and converge on all nodes. One of them
+is the placement, from which the ring is derived once the placement is on disk (`peers/epochs.py`).
 Reachability is local to this node, and is updated by `heartbeats.py`. Every component of the node
 uses this view to find the replicas of a key.
 """
@@ -10,10 +10,10 @@ import hashlib
 import logging
 from collections.abc import Callable, Iterable, Set
 
-from dynamo.core.buckets.bucket_changes import is_reset, merge_bucket_change_facts
+from dynamo.core.buckets.bucket_changes import is_reset, merge_bucket_change_gossip_records
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.cluster.fact_budget import FactBudget
-from dynamo.core.cluster.facts import (
+from dynamo.core.cluster.gossip_record_budget import GossipRecordBudget
+from dynamo.core.cluster.gossip_records import (
     GENERATION,
     LEVEL,
     MEMBER,
@@ -22,8 +22,8 @@ from dynamo.core.cluster.facts import (
     REGIONS,
     TYPE,
     USER,
-    Fact,
-    FactRegistry,
+    GossipRecord,
+    GossipRecordRegistry,
 )
 from dynamo.core.cluster.levels import LEVEL_MIN, decode_level
 from dynamo.core.cluster.membership import (
@@ -31,7 +31,7 @@ from dynamo.core.cluster.membership import (
     Membership,
     MemberState,
     decode_member,
-    member_fact_name,
+    member_gossip_record_name,
 )
 from dynamo.core.cluster.placement import NAME, Placement, decode_placement
 from dynamo.core.cluster.preference_list import PreferenceList, Route
@@ -41,7 +41,7 @@ from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.objects.generations import GenerationRegistry
 from dynamo.core.quorums.quorum import N_MAX
-from dynamo.core.regions.facts import RegionFacts, join_region_facts
+from dynamo.core.regions.gossip_records import RegionGossipRecords, join_region_gossip_records
 from dynamo.core.regions.region_config import NAME as REGION_CONFIG
 from dynamo.core.users.records import join_users
 from dynamo.core.users.registry import UserRegistry
@@ -49,7 +49,7 @@ from dynamo.errors import CodecError, NotReady
 
 log = logging.getLogger(__name__)
 
-FACTS_MAX = 12_288
+GOSSIP_RECORDS_MAX = 12_288
 """An upper bound on the number of current members. As `peers_max`, it selects all peers."""
 
 
@@ -58,12 +58,13 @@ class ClusterView:
 
     Attributes:
         me: this node.
-        facts: all facts (the gossiped records of cluster metadata), including this node's own.
-        membership: the facts about members.
-        properties: the facts about bucket types and bucket properties.
-        users: the facts about user accounts.
-        regions: the facts about other regions, and about the buckets shared with them.
-        generations: the facts about bucket flushes (FLUSHDB).
+        gossip_records: all gossip records (the records of cluster metadata), including this node's
+            own.
+        membership: the records about members.
+        properties: the records about bucket types and bucket properties.
+        users: the records about user accounts.
+        regions: the records about other regions, and about the buckets shared with them.
+        generations: the records about bucket flushes (FLUSHDB).
         level: the cluster's feature level. It limits the features that this node uses, but not what
             it accepts from others (`core/cluster/levels.py`).
         ring: the placement of partitions, as it is on disk.
@@ -71,25 +72,25 @@ class ClusterView:
         lagging: the nodes whose disk or network does not keep up (`lag_monitor.py`).
         is_slow: this node lags, and is not merely on probation.
         peer_epoch: the highest placement epoch that a peer is known to have reached.
-        on_change: called after a new fact was learnt, with the merged fact.
+        on_change: called after a new record was learnt, with the merged record.
         on_return: called after a node became reachable.
         on_placement: called after the ring has changed.
-        on_n_val_change: called after a fact that may have changed the `n_val` of a bucket.
+        on_n_val_change: called after a record that may have changed the `n_val` of a bucket.
     """
 
     def __init__(self, me: NodeId, partitions: int, properties: PropertyRegistry) -> None:
         self.me = me
-        self.facts = FactRegistry(
+        self.gossip_records = GossipRecordRegistry(
             joins={
-                PROPERTIES: merge_bucket_change_facts,
+                PROPERTIES: merge_bucket_change_gossip_records,
                 USER: join_users,
-                REGIONS: join_region_facts,
+                REGIONS: join_region_gossip_records,
             }
         )
         self.membership = Membership()
         self.properties = properties
         self.users = UserRegistry(may_compact=lambda: self.peers() <= self.reachable)
-        self.regions = RegionFacts()
+        self.regions = RegionGossipRecords()
         self.generations = GenerationRegistry(self.regions, properties.group_separators)
         self.level = LEVEL_MIN
         self.ring = Ring(partitions)
@@ -97,11 +98,11 @@ class ClusterView:
         self.lagging: set[NodeId] = set()
         self.is_slow = False
         self.peer_epoch = 0
-        self.on_change: list[Callable[[Fact], None]] = []
+        self.on_change: list[Callable[[GossipRecord], None]] = []
         self.on_return: list[Callable[[], None]] = []
         self.on_placement: list[Callable[[], None]] = []
         self.on_n_val_change: list[Callable[[], None]] = []
-        self._budget = FactBudget()
+        self._budget = GossipRecordBudget()
         self._members_hash = b""
         self._peers: frozenset[NodeId] | None = None
         self._n_vals: NVals | None = None
@@ -109,94 +110,103 @@ class ClusterView:
         self._detours: dict[tuple[int, bool], Route] = {}
         self._detours_valid_for: tuple[Ring, set[NodeId], set[NodeId]] | None = None
 
-    def load_bucket_history(self, stored: Iterable[Fact]) -> list[Fact]:
-        """Load the stored flushes and property resets into an empty view. Returns the other facts.
+    def load_bucket_history(self, stored: Iterable[GossipRecord]) -> list[GossipRecord]:
+        """Load the stored flushes and property resets into an empty view, and return the rest.
 
-        An old cluster has very many of them, so they bypass `merge_fact` and its callbacks.
+        An old cluster has very many of them, so they bypass `merge_gossip_record` and its
+        callbacks.
         """
         flushes = []
         resets = []
         others = []
-        for fact in stored:
-            kind = fact.name[:1]
+        for gossip_record in stored:
+            kind = gossip_record.name[:1]
             try:
                 if kind == GENERATION:
-                    self.generations.load(fact)
-                    flushes.append(fact)
-                elif kind == PROPERTIES and is_reset(fact.version, fact.body):
-                    self.properties.remembered[fact.name] = fact
-                    resets.append(fact)
+                    self.generations.load(gossip_record)
+                    flushes.append(gossip_record)
+                elif kind == PROPERTIES and is_reset(gossip_record.version, gossip_record.body):
+                    self.properties.remembered[gossip_record.name] = gossip_record
+                    resets.append(gossip_record)
                 else:
-                    others.append(fact)
-            except CodecError:  # `merge_fact` reports it
-                others.append(fact)
-        for kind, facts in (GENERATION, flushes), (PROPERTIES, resets):
-            self._budget.add(kind, len(facts), self.facts.add_new(facts))
+                    others.append(gossip_record)
+            except CodecError:  # `merge_gossip_record` reports it
+                others.append(gossip_record)
+        for kind, gossip_records in (GENERATION, flushes), (PROPERTIES, resets):
+            self._budget.add(kind, len(gossip_records), self.gossip_records.add_new(gossip_records))
         return others
 
-    def merge_fact(self, fact: Fact, *, is_stored: bool = False) -> bool:
-        """Merge a gossiped fact into the known ones. Returns whether it was new.
+    def merge_gossip_record(self, gossip_record: GossipRecord, *, is_stored: bool = False) -> bool:
+        """Merge a gossip record into the known ones. Returns whether it was new.
 
-        No limit applies to a fact that `is_stored` on this node's own disk.
+        No limit applies to a record that `is_stored` on this node's own disk.
 
         Raises:
-            CodecError: the fact does not decode.
+            CodecError: the record does not decode.
             Overloaded: it exceeds the memory bound for its kind.
         """
-        fact = self.facts.join_with_known(fact)
-        if fact == self.facts.get(fact.name):
+        gossip_record = self.gossip_records.join_with_known(gossip_record)
+        if gossip_record == self.gossip_records.get(gossip_record.name):
             return False
-        kind = fact.name[:1]
-        growth = int(self.facts.get(fact.name) is None), self.facts.growth_bytes(fact)
+        kind = gossip_record.name[:1]
+        growth = (
+            int(self.gossip_records.get(gossip_record.name) is None),
+            self.gossip_records.growth_bytes(gossip_record),
+        )
         if not is_stored:
             self._budget.check(kind, *growth)
-        fact = self._apply_fact(fact)
+        gossip_record = self._apply_gossip_record(gossip_record)
         self._budget.add(kind, *growth)
         for changed in self.on_change:
             try:
-                changed(fact)
-            except Exception:  # the fact is learnt already, and the other callbacks need it too
-                log.exception("gossiped record callback failed", extra={"fact": repr(fact.name)})
+                changed(gossip_record)
+            except (
+                Exception
+            ):  # the gossip record is learnt already, and the other callbacks need it too
+                log.exception(
+                    "gossiped record callback failed", extra={"fact": repr(gossip_record.name)}
+                )
         return True
 
-    def _apply_fact(self, fact: Fact) -> Fact:
-        """Validate and apply a merged fact. Returns the fact that is now in force."""
-        kind = fact.name[:1]
+    def _apply_gossip_record(self, gossip_record: GossipRecord) -> GossipRecord:
+        """Validate and apply a merged gossip record. Returns the record that is now in force."""
+        kind = gossip_record.name[:1]
         if kind == MEMBER:
-            record = decode_member(fact)
+            record = decode_member(gossip_record)
             if any(token >= self.ring.partitions for token in record.tokens):
                 raise CodecError(f"{record.node_id} claims a partition that does not exist")
-            self.facts.replace(fact)
+            self.gossip_records.replace(gossip_record)
             self._apply_member(record)
         elif kind == PLACEMENT:
-            self._check_placement(decode_placement(fact))
-            self.facts.replace(fact)
+            self._check_placement(decode_placement(gossip_record))
+            self.gossip_records.replace(gossip_record)
         elif kind in (PROPERTIES, TYPE):
-            news = self.properties.decode(fact)
-            self.facts.replace(fact)
+            news = self.properties.decode(gossip_record)
+            self.gossip_records.replace(gossip_record)
             if self.properties.apply(news):
                 self._n_vals = self._overrides = None
                 for changed in self.on_n_val_change:
                     changed()
         elif kind == USER:
-            self.users.apply(fact)
-            self.facts.replace(fact)
+            self.users.apply(gossip_record)
+            self.gossip_records.replace(gossip_record)
         elif kind == REGIONS:
-            self.regions.apply(fact)
-            self.facts.replace(fact)
+            self.regions.apply(gossip_record)
+            self.gossip_records.replace(gossip_record)
             self._members_hash = b""
-            if fact.name == REGION_CONFIG:
-                for restart in self.generations.generation_reset_facts():
-                    self.merge_fact(restart)
+            if gossip_record.name == REGION_CONFIG:
+                for restart in self.generations.generation_reset_gossip_records():
+                    self.merge_gossip_record(restart)
         elif kind == GENERATION:
-            self.facts.replace(fact := self.generations.apply(fact))
+            self.gossip_records.replace(gossip_record := self.generations.apply(gossip_record))
         elif kind == LEVEL:
-            self.level = self.properties.level = max(decode_level(fact), LEVEL_MIN)
-            self.facts.replace(fact)
+            self.level = self.properties.level = max(decode_level(gossip_record), LEVEL_MIN)
+            self.gossip_records.replace(gossip_record)
         else:
-            # Facts of unknown kinds come from newer releases. Pass them on, for rolling upgrades.
-            self.facts.replace(fact)
-        return fact
+            # Gossip records of unknown kinds come from newer releases. Pass them on, for rolling
+            # upgrades.
+            self.gossip_records.replace(gossip_record)
+        return gossip_record
 
     def _check_placement(self, placement: Placement) -> None:
         if len(placement.replicas) != self.ring.partitions:
@@ -231,26 +241,29 @@ class ClusterView:
         if now is not None and not now.born_ms and not now.is_from_token_ring:
             return
         old = placement_of_tokens(self.membership.all_members(), self.ring.partitions)
-        if old is None or (now is not None and old.to_fact() == now.to_fact()):
+        if old is None or (now is not None and old.to_gossip_record() == now.to_gossip_record()):
             return
         if (
             now is None
             or now.is_from_token_ring
-            or (old.to_fact() > now.to_fact() and not now.is_of_other_cluster(old))
+            or (
+                old.to_gossip_record() > now.to_gossip_record() and not now.is_of_other_cluster(old)
+            )
         ):
             self._apply(old)
 
     @property
     def known_epoch(self) -> int:
         """The epoch of the newest gossiped placement, which may not be on disk and in use yet."""
-        fact = self.facts.get(NAME)
-        return 0 if fact is None else decode_placement(fact).epoch
+        gossip_record = self.gossip_records.get(NAME)
+        return 0 if gossip_record is None else decode_placement(gossip_record).epoch
 
     def adopt_stored_placement(self, placement: Placement) -> None:
         """Use a placement that is on disk now, if it is newer than the one in use."""
         now = self.ring.placement
         if now is None or (
-            not placement.is_from_token_ring and placement.to_fact() > now.to_fact()
+            not placement.is_from_token_ring
+            and placement.to_gossip_record() > now.to_gossip_record()
         ):
             self._apply(placement)
             log.info(
@@ -309,7 +322,7 @@ class ClusterView:
 
     def publish_member_record(self, record: MemberRecord) -> None:
         """Apply a member record that this node has created. Gossip then spreads it."""
-        self.merge_fact(record.to_fact())
+        self.merge_gossip_record(record.to_gossip_record())
 
     @property
     def my_record(self) -> MemberRecord | None:
@@ -323,10 +336,12 @@ class ClusterView:
         It is equal on nodes that agree on which nodes and regions may hold copies of a key.
         """
         if not self._members_hash:
-            known = hashlib.blake2b(self.facts.fingerprint(REGION_CONFIG) or b"", digest_size=16)
+            known = hashlib.blake2b(
+                self.gossip_records.fingerprint(REGION_CONFIG) or b"", digest_size=16
+            )
             for record in self.membership.all_members():
-                name = member_fact_name(record.node_id)
-                known.update(name + (self.facts.fingerprint(name) or b""))
+                name = member_gossip_record_name(record.node_id)
+                known.update(name + (self.gossip_records.fingerprint(name) or b""))
             self._members_hash = known.digest()
         return self._members_hash
 
@@ -371,7 +386,7 @@ class ClusterView:
         preference = self._preference_list_of(key)
         if preference is None or node in preference.replica_sets[-1]:
             return ()
-        return preference.newcomers
+        return preference.joining_replicas
 
     def _preference_list_of(self, key: bytes) -> PreferenceList | None:
         bucket_type, bucket, _ = decode_key(key)

@@ -23,10 +23,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, Fact
+from dynamo.core.cluster.gossip_records import LEVEL, MEMBER, PLACEMENT, GossipRecord
 from dynamo.core.cluster.levels import describe_old_node
 from dynamo.core.cluster.lineage import LineagePoint
-from dynamo.core.cluster.membership import member_fact_name
+from dynamo.core.cluster.membership import member_gossip_record_name
 from dynamo.core.cluster.peer_admission import (
     NAMES_MAX,
     MembershipStatement,
@@ -48,7 +48,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.clone_check import explain_clone_refusal
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.lineage_tracker import LineageTracker
-from dynamo.node.membership.refill import RefillTracker
+from dynamo.node.membership.rebuild import RebuildTracker
 from dynamo.node.membership.seed_check import SeedCheck
 from dynamo.node.part import Part
 from dynamo.storage.engine import Engine
@@ -96,7 +96,7 @@ class MembershipGate(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        refill: RefillTracker,
+        rebuild: RebuildTracker,
         engine: Engine,
         level_lock: FeatureLevelLock,
         tracker: LineageTracker,
@@ -115,7 +115,7 @@ class MembershipGate(Part):
         self._engine = engine
         self._level_lock = level_lock
         self._tracker = tracker
-        self._refill = refill
+        self._rebuild = rebuild
         self._clock_s = ctx.clock_s
         self._disk = disk
         self._seed_check = seed_check
@@ -127,7 +127,7 @@ class MembershipGate(Part):
         self._strangers_s: dict[NodeId, float] = {}
         self._rivals_s: dict[NodeId, float] = {}
         self._smaller_since_s = self._last_smaller_s = -math.inf
-        view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_gossip_record)
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -194,7 +194,7 @@ class MembershipGate(Part):
             if view.is_removed(member.node_id)
         ]
         reached = sorted(view.reachable & placement.replica_nodes) if placement and removed else []
-        seat = placement.members.get(peer) if placement else None
+        placed = placement.members.get(peer) if placement else None
         record = view.membership.get(peer)
         points = (LineagePoint(record.start) if record else None, self._tracker.seen.get(peer))
         machines = placement.machines if placement and placement.quorum_machines_max else {}
@@ -208,15 +208,15 @@ class MembershipGate(Part):
             reached=encode_node_id_set(sorted(reached, key=view.me.__ne__)),
             side_size=len({machines.get(node, node) for node in view.reachable}),
             side_lowest=min(view.reachable, default=view.me),
-            your_disk=seat.voter if seat else b"",
+            your_disk=placed.voter if placed else b"",
             your_marks=tuple(filter(None, points)),
             you_are_removed=view.is_removed(peer),
         )
 
     def _placement(self) -> Placement | None:
         """The newest placement, which need not be on disk yet."""
-        fact = self._view.facts.get(NAME)
-        return decode_placement(fact) if fact else self._view.ring.placement
+        gossip_record = self._view.gossip_records.get(NAME)
+        return decode_placement(gossip_record) if gossip_record else self._view.ring.placement
 
     def _born_ms(self) -> int | None:
         """The founding time that identifies this node's cluster.
@@ -228,7 +228,10 @@ class MembershipGate(Part):
         has_identity = placement is not None and (
             placement.has_grown
             or self._engine.keys(Table.OBJECTS, b"", None, 1)
-            or any(fact.name[:1] not in _MADE_BY_FOUNDING for fact in self._view.facts)
+            or any(
+                gossip_record.name[:1] not in _MADE_BY_FOUNDING
+                for gossip_record in self._view.gossip_records
+            )
         )
         return placement.born_ms if placement and has_identity else None
 
@@ -238,19 +241,23 @@ class MembershipGate(Part):
         is_chosen = self._tracker.lineage.is_just_detached
         return self._listed_in == placement.born_ms and not is_chosen
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name == member_fact_name(self._view.me) and (record := self._view.my_record):
+    def _on_gossip_record(self, gossip_record: GossipRecord) -> None:
+        if gossip_record.name == member_gossip_record_name(self._view.me) and (
+            record := self._view.my_record
+        ):
             self._has_moved = self._has_moved or record.rpc != self._address
-        if fact.name[:1] == PLACEMENT:
-            self._check_seat(decode_placement(fact))
+        if gossip_record.name[:1] == PLACEMENT:
+            self._check_member(decode_placement(gossip_record))
             self._changed()
-        elif fact.name[:1] == MEMBER and self._view.is_removed(NodeId(fact.name[1:].decode())):
+        elif gossip_record.name[:1] == MEMBER and self._view.is_removed(
+            NodeId(gossip_record.name[1:].decode())
+        ):
             self._changed()
 
-    def _check_seat(self, placement: Placement) -> None:
-        seat = placement.members.get(self._view.me)
-        if seat is not None and seat.voter:
-            if seat.voter == self._disk():
+    def _check_member(self, placement: Placement) -> None:
+        member = placement.members.get(self._view.me)
+        if member is not None and member.voter:
+            if member.voter == self._disk():
                 self._listed_in = placement.born_ms
             elif self._was_listed(placement):
                 self._shut_out(
@@ -378,7 +385,7 @@ class MembershipGate(Part):
         if is_answer:
             self.answers[peer] = theirs
         if mine.disk and mine.disk == theirs.your_disk and self._has_run_elsewhere(theirs):
-            self._refill.begin_after_disk_loss()
+            self._rebuild.begin_after_disk_loss()
         return ""
 
     def _is_behind(self, theirs: MembershipStatement) -> bool:

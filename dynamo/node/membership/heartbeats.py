@@ -16,8 +16,8 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence, Set
 from statistics import median_low
 
-from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.failure_detector import FailureDetector, PeerStatus
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.cluster.lag import DELAY_S_MAX
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.stragglers import UsualRoundTrip
@@ -53,7 +53,7 @@ class Heartbeats(Part):
         fastest_peer_s: the longest recent round trip to each peer, minimized over the reachable
             peers. If quorums count machines, the peers on this machine are excluded.
         farthest_peer_s: the shortest recent round trip to each of the same peers, maximized.
-        on_opinion: called with the peer and its new status after each such change.
+        on_peer_status: called with the peer and its new status after each such change.
         on_too_slow_to_dial_back: called after each heartbeat to a peer that is too slow to open its
             own connection to this node.
     """
@@ -67,7 +67,7 @@ class Heartbeats(Part):
         callers: Callable[[], Set[NodeId]],
     ) -> None:
         self.changes = 0
-        self.on_opinion: list[Callable[[NodeId, PeerStatus], None]] = []
+        self.on_peer_status: list[Callable[[NodeId, PeerStatus], None]] = []
         self.on_too_slow_to_dial_back: Callable[[NodeId], None] = lambda _node: None
         self._view = view
         self._peers = peers
@@ -75,7 +75,7 @@ class Heartbeats(Part):
         self._callers = callers
         self._clock_s = ctx.clock_s
         self._interval_s = ctx.config.heartbeat_interval_s
-        self._opinions: dict[NodeId, PeerStatus] = {}
+        self._peer_statuses: dict[NodeId, PeerStatus] = {}
         # Peers that have answered their last heartbeat, and get none until it is their turn again.
         self._idle_peers: set[NodeId] = set()
         self._intervals = 0
@@ -85,7 +85,7 @@ class Heartbeats(Part):
         self._usual = defaultdict[NodeId, UsualRoundTrip](UsualRoundTrip)
         self.fastest_peer_s = 0.0
         self.farthest_peer_s = 0.0
-        view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_gossip_record)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"heartbeats": self.send_due_heartbeats}
@@ -207,7 +207,7 @@ class Heartbeats(Part):
         self._detector.on_sign_of_life(node, self._clock_s())
         self._update(node)
 
-    def _on_fact(self, _fact: Fact) -> None:
+    def _on_gossip_record(self, _gossip_record: GossipRecord) -> None:
         """Mark connected peers as reachable once their member records arrive.
 
         This is needed for seeds, which are connected before they are known as members.
@@ -239,17 +239,17 @@ class Heartbeats(Part):
     def _judge(self, node: NodeId) -> PeerStatus:
         if node == self._view.me or node in self._idle_peers:
             return PeerStatus.UP
-        opinion = self._detector.peer_status(node, self._clock_s())
-        if opinion is PeerStatus.UP and node not in self._peers.connected_peers:
+        peer_status = self._detector.peer_status(node, self._clock_s())
+        if peer_status is PeerStatus.UP and node not in self._peers.connected_peers:
             return PeerStatus.SUSPECT
-        return opinion
+        return peer_status
 
     def _update(self, node: NodeId) -> None:
         record = self._view.membership.get(node)
-        opinion = self._judge(node)
-        before = self._opinions.get(node)
-        self._opinions[node] = opinion
-        if opinion is PeerStatus.UP:
+        peer_status = self._judge(node)
+        before = self._peer_statuses.get(node)
+        self._peer_statuses[node] = peer_status
+        if peer_status is PeerStatus.UP:
             if record is not None and node in self._view.peers():
                 self._view.mark_reachable(node)
         else:
@@ -258,8 +258,8 @@ class Heartbeats(Part):
                 self._peers.report_lost_heartbeat(node, self.unanswered_s(node))
                 self._peers.report_delay(node, is_reset=True)
                 self._peers.reset_connection(node)
-        if opinion is not before:
+        if peer_status is not before:
             self.changes += 1
-            for changed in self.on_opinion:
-                changed(node, opinion)
-            log.info("peer status changed", extra={"peer": node, "opinion": str(opinion)})
+            for changed in self.on_peer_status:
+                changed(node, peer_status)
+            log.info("peer status changed", extra={"peer": node, "opinion": str(peer_status)})

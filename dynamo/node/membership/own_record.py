@@ -17,8 +17,8 @@ import math
 from collections.abc import Mapping
 from dataclasses import replace
 
-from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.membership import MemberRecord, MemberState, member_fact_name
+from dynamo.core.cluster.gossip_records import GossipRecord
+from dynamo.core.cluster.membership import MemberRecord, MemberState, member_gossip_record_name
 from dynamo.core.cluster.placement import PlacementMember, PlacementRole
 from dynamo.core.ids import NodeId
 from dynamo.core.support.backoff import next_backoff_s
@@ -27,7 +27,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.clone_check import explain_clone_refusal
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
-from dynamo.node.membership.refill import RefillTracker
+from dynamo.node.membership.rebuild import RebuildTracker
 from dynamo.node.part import Job, Part
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.peers import Peers
@@ -66,7 +66,7 @@ class OwnMemberRecord(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        refill: RefillTracker,
+        rebuild: RebuildTracker,
         peers: Peers,
         gate: MembershipGate,
         *,
@@ -78,7 +78,7 @@ class OwnMemberRecord(Part):
         Args:
             ctx: the node.
             view: the cluster.
-            refill: is notified if this node's disk was lost, so that its data is copied back.
+            rebuild: is notified if this node's disk was lost, so that its data is copied back.
             peers: the connections to other nodes.
             gate: reports whether the cluster rejects this node.
             start: random bytes that identify this run of the process.
@@ -89,7 +89,7 @@ class OwnMemberRecord(Part):
         self.gate = gate
         self._view = view
         self._peers = peers
-        self._refill = refill
+        self._rebuild = rebuild
         self._clock_s = ctx.clock_s
         self._rpc = ctx.config.advertised_rpc
         self._http = ctx.config.advertised_http
@@ -134,12 +134,12 @@ class OwnMemberRecord(Part):
             )
         self._publish(known or self._new_record())
         # Do not warn about a weight or zone at its default value: it was probably never set.
-        seat = self._seat()
-        if self._weight not in (1, seat.weight) or self._zone not in ("", seat.zone):
+        member = self._member()
+        if self._weight not in (1, member.weight) or self._zone not in ("", member.zone):
             log.warning(
                 "weight and zone settings apply only when a node joins; use `dynamo cluster"
                 " change` to change them",
-                extra={"weight": seat.weight, "zone": seat.zone},
+                extra={"weight": member.weight, "zone": member.zone},
             )
 
     def check_record_and_refusals(self) -> None:
@@ -184,7 +184,7 @@ class OwnMemberRecord(Part):
         ):
             self._publish(self.current_record)
 
-    def _seat(self) -> PlacementMember:
+    def _member(self) -> PlacementMember:
         """This node's entry in the placement.
 
         If it has none, an entry with the weight and zone of its settings, and the state `GONE`.
@@ -195,9 +195,9 @@ class OwnMemberRecord(Part):
 
     def _with_placement_fields(self, record: MemberRecord) -> MemberRecord:
         """`record` with the state, weight and zone that the placement gives this node."""
-        seat = self._seat()
-        state = _STATES.get(seat.state, record.state)
-        return replace(record, state=state, weight=max(seat.weight, 1), zone=seat.zone)
+        member = self._member()
+        state = _STATES.get(member.state, record.state)
+        return replace(record, state=state, weight=max(member.weight, 1), zone=member.zone)
 
     def _log_refusals(
         self, message: str, refused_by: dict[NodeId, HandshakeRefused], now_s: float
@@ -236,7 +236,7 @@ class OwnMemberRecord(Part):
         )
         self._view.publish_member_record(self._published_record)
 
-    def _on_change(self, fact: Fact) -> None:
+    def _on_change(self, gossip_record: GossipRecord) -> None:
         """Override a member record under this node's name that this process has not published."""
         if (
             self._published_record is None
@@ -245,10 +245,10 @@ class OwnMemberRecord(Part):
         ):
             return
         if (
-            fact.name == member_fact_name(self._view.me)
+            gossip_record.name == member_gossip_record_name(self._view.me)
             and self.current_record.state is MemberState.MEMBER
         ):
-            self._refill.begin_after_disk_loss()
+            self._rebuild.begin_after_disk_loss()
         self._correct()
 
     def _correct(self) -> None:

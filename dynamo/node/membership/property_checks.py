@@ -12,7 +12,7 @@ from dynamo.core.buckets.property_audit import (
 )
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.quorum_checks import broken_inheritors
-from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.ids import Bucket
 from dynamo.core.regions.changes import conflict_policy_and_datatype, key_prefix_of
 from dynamo.core.regions.region_config import prefixes_overlap
@@ -52,13 +52,13 @@ def check_settings(view: ClusterView) -> None:
         log.info("bucket setting is overridden", extra={"reason": reason})
 
 
-def check_activation(view: ClusterView, name: bytes, activation: Fact) -> None:
+def check_activation(view: ClusterView, name: bytes, activation: GossipRecord) -> None:
     """Validate a new type against what remains of a configured type that had the same name.
 
     Raises:
         BadRequest: the remains would break the guarantees of a consistent bucket.
     """
-    for found in _audit(view, view.properties.with_fact(activation)):
+    for found in _audit(view, view.properties.with_gossip_record(activation)):
         if found.is_unsafe and found.bucket.bucket_type == name:
             raise BadRequest(
                 "the type cannot be activated, because an earlier type had the same name"
@@ -86,7 +86,7 @@ def check_inherited_quorums(
         )
 
 
-def check_shares(view: ClusterView, bucket: Bucket, change: Fact) -> None:
+def check_shares(view: ClusterView, bucket: Bucket, change: GossipRecord) -> None:
     """Validate a change to a bucket or type against the shares that it affects.
 
     Raises:
@@ -97,7 +97,7 @@ def check_shares(view: ClusterView, bucket: Bucket, change: Fact) -> None:
     affected = [share for share in shares if prefixes_overlap(prefix, share.prefix)]
     if not affected:
         return
-    changed = view.properties.with_fact(change)
+    changed = view.properties.with_gossip_record(change)
     for share in affected:
         for found in audit_share(changed, with_current_policy(view.properties, share)):
             if _share_terms(changed, found.bucket) != _share_terms(view.properties, found.bucket):

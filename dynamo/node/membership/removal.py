@@ -1,7 +1,7 @@
 """Removes a node from the cluster permanently, on an operator's command (Dynamo 4.8.1).
 
 A node that is merely down remains a member. The partitions of a removed node move to the other
-nodes (`placement/move_driver.py`), which copy them from the remaining replicas and receive the
+nodes (`placement/rebalance_driver.py`), which copy them from the remaining replicas and receive the
 hints for the removed node. A removed node can never return, because the data on its disk may since
 have been deleted and collected. Its name stays removed, and its handshakes are rejected
 (`gate.py`). To serve again, the machine needs a new name and an empty directory.
@@ -24,7 +24,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import YIELD_S, MembershipGate
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.part import Job, Part
 from dynamo.rpc.peers import Peers
 
@@ -40,7 +40,11 @@ class NodeRemover(Part):
     """Removes other nodes, and checks whether removed nodes keep running as a separate cluster."""
 
     def __init__(
-        self, view: ClusterView, peers: Peers, publisher: FactPublisher, gate: MembershipGate
+        self,
+        view: ClusterView,
+        peers: Peers,
+        publisher: GossipRecordPublisher,
+        gate: MembershipGate,
     ) -> None:
         self._view = view
         self._publisher = publisher
@@ -108,7 +112,7 @@ class NodeRemover(Part):
                 f"{node} is up, and removing it would lose any data stored only there; {leave}"
             )
         log.warning("node removed from the cluster", extra={"member": node})
-        await self._publisher.publish(record.as_removed().to_fact())
+        await self._publisher.publish(record.as_removed().to_gossip_record())
 
 
 async def recheck_mutual_removal(gate: MembershipGate, peers: Peers) -> None:

@@ -28,7 +28,7 @@ from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
-from dynamo.node.membership.refill import RefillTracker
+from dynamo.node.membership.rebuild import RebuildTracker
 from dynamo.rpc.messages.base import ANY_EPOCH, Precondition, Request
 
 
@@ -40,11 +40,11 @@ class RollbackCheck:
             stays true unless the node joins another cluster.
     """
 
-    def __init__(self, view: ClusterView, refill: RefillTracker, gate: MembershipGate) -> None:
+    def __init__(self, view: ClusterView, rebuild: RebuildTracker, gate: MembershipGate) -> None:
         self.has_passed = False
         self._view = view
         self._gate = gate
-        self._refill = refill
+        self._rebuild = rebuild
         self._verifiers = {view.me}
         self._born_ms: int | None = None
         view.on_return.append(self._count)
@@ -99,7 +99,7 @@ class RollbackCheck:
         )
         return (
             is_repair or request.awaits is Precondition.CONFIRMED
-        ) and not self._refill.has_all_data
+        ) and not self._rebuild.has_all_data
 
     def refusal_error(self) -> NotReady:
         """The error for a request that must wait until enough peers have confirmed this disk."""

@@ -20,8 +20,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dynamo.core.cluster.facts import MEMBER, PIECE_FACTS_MAX, Fact, decode_fact
-from dynamo.core.cluster.membership import decode_member, member_fact_name
+from dynamo.core.cluster.gossip_records import (
+    MEMBER,
+    PIECE_GOSSIP_RECORDS_MAX,
+    GossipRecord,
+    decode_gossip_record,
+)
+from dynamo.core.cluster.membership import decode_member, member_gossip_record_name
 from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.cluster.placement import NAME, decode_placement
 from dynamo.core.ids import Address, NodeId
@@ -204,12 +209,18 @@ class SeedCheck:
             peers.add_connection(await peers.connect_to(caller, address))
             candidates = {seed.node_id for seed in self._other_seeds if seed.node_id}
             if any(not seed.node_id for seed in self._other_seeds):
-                for fact in await _fetch_facts(peers, caller, [NAME]):
-                    candidates.update(decode_placement(fact).members)
-            facts = await _fetch_facts(peers, caller, map(member_fact_name, sorted(candidates)))
+                for gossip_record in await _fetch_gossip_records(peers, caller, [NAME]):
+                    candidates.update(decode_placement(gossip_record).members)
+            gossip_records = await _fetch_gossip_records(
+                peers, caller, map(member_gossip_record_name, sorted(candidates))
+            )
         finally:
             await peers.close()
-        records = [decode_member(fact) for fact in facts if fact.name[:1] == MEMBER]
+        records = [
+            decode_member(gossip_record)
+            for gossip_record in gossip_records
+            if gossip_record.name[:1] == MEMBER
+        ]
         return {record.node_id: record.rpc for record in records}
 
     async def _include_a_seed(self, members: dict[NodeId, Address]) -> bool:
@@ -236,12 +247,14 @@ class SeedCheck:
         return {address, *(Address(host, address.port) for host in hosts)}
 
 
-async def _fetch_facts(peers: Peers, node: NodeId, names: Iterable[bytes]) -> list[Fact]:
-    """Request facts from a node without sending it any. The node omits those that it lacks."""
+async def _fetch_gossip_records(
+    peers: Peers, node: NodeId, names: Iterable[bytes]
+) -> list[GossipRecord]:
+    """Request records from a node without sending it any. The node omits those that it lacks."""
     wanted = list(names)
-    facts: list[Fact] = []
-    for first in range(0, len(wanted), PIECE_FACTS_MAX):
-        request = GossipExchange([], wanted[first : first + PIECE_FACTS_MAX])
+    gossip_records: list[GossipRecord] = []
+    for first in range(0, len(wanted), PIECE_GOSSIP_RECORDS_MAX):
+        request = GossipExchange([], wanted[first : first + PIECE_GOSSIP_RECORDS_MAX])
         reply = await peers.call(node, request, CHECK_S_MAX)
-        facts.extend(map(decode_fact, reply.facts))
-    return facts
+        gossip_records.extend(map(decode_gossip_record, reply.gossip_records))
+    return gossip_records

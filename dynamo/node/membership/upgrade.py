@@ -27,20 +27,20 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 
-from dynamo.core.cluster.facts import LEVEL, Fact
+from dynamo.core.cluster.gossip_records import LEVEL, GossipRecord
 from dynamo.core.cluster.levels import (
     LEVEL_MIN,
     ReleaseInfo,
     describe_node_problems,
     describe_upgrade_blockers,
-    level_fact,
+    level_gossip_record,
 )
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
 from dynamo.node.calls import Send, call_all
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.cluster_view import GOSSIP_RECORDS_MAX, ClusterView
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.part import Handlers, Job, Part, immediate_handler
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.membership import Heartbeat, LevelPrepared, PrepareLevel
@@ -73,7 +73,7 @@ class LevelUpgrader(Part):
         view: ClusterView,
         level_lock: FeatureLevelLock,
         send: Send,
-        publisher: FactPublisher,
+        publisher: GossipRecordPublisher,
         instances: PeerProcessRegistry,
         *,
         level_max: int,
@@ -87,7 +87,7 @@ class LevelUpgrader(Part):
         self._publisher = publisher
         self._is_due = asyncio.Event()
         instances.on_enter.append(lambda program: self._follow(program.at))
-        view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_gossip_record)
 
     def handlers(self) -> Handlers:
         return {PrepareLevel: immediate_handler(self._on_prepare)}
@@ -149,7 +149,9 @@ class LevelUpgrader(Part):
                 f"the upgrade started but did not complete: {describe_node_problems(failures)}."
                 f" The cluster is still serving at level {self._view.level}; run the upgrade again"
             )
-        await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)
+        await self._publisher.publish(
+            level_gossip_record(self.level_max), peers_max=GOSSIP_RECORDS_MAX
+        )
 
     async def _prepare_all(self) -> dict[NodeId, str]:
         """Have all members, and any further ones that they know, lock out older releases.
@@ -191,7 +193,9 @@ class LevelUpgrader(Part):
             try:
                 self._prepare(self.level_max)
                 if self._view.level < self.level_max:
-                    await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)
+                    await self._publisher.publish(
+                        level_gossip_record(self.level_max), peers_max=GOSSIP_RECORDS_MAX
+                    )
             except (StorageError, OutcomeUnknown) as error:
                 log.warning("failed to store the feature level", extra={"reason": str(error)})
                 return False
@@ -205,8 +209,8 @@ class LevelUpgrader(Part):
         self._prepare(request.level_wanted)
         return LevelPrepared(sorted(self._view.peers()))
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name[:1] == LEVEL and self._view.level > LEVEL_MIN:
+    def _on_gossip_record(self, record: GossipRecord) -> None:
+        if record.name[:1] == LEVEL and self._view.level > LEVEL_MIN:
             log.info("cluster feature level set", extra={"cluster_level": self._view.level})
             self._follow(self._view.level)
 

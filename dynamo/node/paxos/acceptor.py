@@ -39,9 +39,9 @@ class Acceptor(Part):
         self.coordinators: dict[int, NodeId] = {}
         self._view = view
         self._partition_of = view.ring.partition_of
-        self._refill = stores.refill
+        self._rebuild = stores.rebuild
         self._send = send
-        # The partitions and nodes whose promises the current refill has fetched.
+        # The partitions and nodes whose promises the current rebuild has fetched.
         self._fetched_promises: set[tuple[int, NodeId]] = set()
 
     def handlers(self) -> Handlers:
@@ -93,7 +93,7 @@ class Acceptor(Part):
         promises = self.promises
         if is_below_promise(stamp, promises.terms[self._partition_of(key)], promises.floor_us):
             raise BallotTooLow
-        if not (self._refill.has_all_data or self.knows_promises(key)):
+        if not (self._rebuild.has_all_data or self.knows_promises(key)):
             raise NotReady(f"{self._view.me} lost its disk and is being rebuilt")
 
     def promises_for(self, keys: Sequence[bytes]) -> tuple[list[bytes], int]:
@@ -106,7 +106,7 @@ class Acceptor(Part):
 
         After losing its disk, it does once it has fetched those of all the key's other primaries.
         """
-        if not self._refill.may_have_lost(key):
+        if not self._rebuild.may_have_lost(key):
             return True
         view = self._view
         partition = self._partition_of(key)
@@ -139,17 +139,17 @@ class Acceptor(Part):
         if theirs.floor_us or any(theirs.terms):
             terms = dict(zip(partitions, theirs.terms, strict=True))
             await await_commit(partial(self.promises.promise, terms, theirs.floor_us))
-        if not self._refill.has_all_data:
+        if not self._rebuild.has_all_data:
             self._fetched_promises.update((partition, source) for partition in partitions)
 
     async def _fetch_lost(self) -> None:
         """Fetch the promises that were lost with the disk.
 
-        This node can then acknowledge linearizable writes during its refill, which can take an
+        This node can then acknowledge linearizable writes during its rebuild, which can take an
         hour.
         """
-        for source in await self._refill.wait_for_sources():
-            shared = self._refill.partitions_to_copy_from(source)
+        for source in await self._rebuild.wait_for_sources():
+            shared = self._rebuild.partitions_to_copy_from(source)
             if left := [
                 partition
                 for partition in shared
@@ -157,7 +157,7 @@ class Acceptor(Part):
             ]:
                 with suppress(DynamoError):
                     await self.fetch_promises(source, left)
-        if self._refill.has_all_data:
+        if self._rebuild.has_all_data:
             self._fetched_promises.clear()
         await asyncio.sleep(RETRY_S)
 

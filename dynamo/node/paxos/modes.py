@@ -6,7 +6,7 @@ from typing import Final
 from dynamo.core.buckets.merging_databases import has_majorities
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import DATABASES, REDIS_TYPE
-from dynamo.core.cluster.facts import PROPERTIES, REGIONS, TYPE, Fact
+from dynamo.core.cluster.gossip_records import PROPERTIES, REGIONS, TYPE, GossipRecord
 from dynamo.core.datatypes.operations import (
     TRANSACTION_STEPS,
     ObjectOperation,
@@ -67,7 +67,7 @@ class UpdateModeSelector:
         self.linearizable: set[tuple[bytes, bytes]] = set()
         self.independent: set[tuple[bytes, bytes]] = set()
         self._refresh()
-        view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_gossip_record)
 
     def mode_of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
         """The mode of an update with these quorums.
@@ -106,8 +106,8 @@ class UpdateModeSelector:
         """
         return key[:2] in _DATABASES
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name[:1] in (PROPERTIES, TYPE, REGIONS):
+    def _on_gossip_record(self, record: GossipRecord) -> None:
+        if record.name[:1] in (PROPERTIES, TYPE, REGIONS):
             self._refresh()
 
     def _refresh(self) -> None:

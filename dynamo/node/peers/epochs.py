@@ -20,7 +20,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from dynamo.core.cluster.facts import PLACEMENT, Fact, decode_fact, encode_fact
+from dynamo.core.cluster.gossip_records import (
+    PLACEMENT,
+    GossipRecord,
+    decode_gossip_record,
+    encode_gossip_record,
+)
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.cluster.preference_list import Route
 from dynamo.core.cluster.replica_counts import lookup_by_bucket_or_type
@@ -35,7 +40,7 @@ from dynamo.errors import (
 )
 from dynamo.node.calls import DONE, Send
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
 from dynamo.node.peers.outgoing import FollowUps, OutgoingCall
 from dynamo.rpc.caller import OnReply
@@ -73,8 +78,10 @@ another fetch of the placement, or the node that rejected it is gone.
 class EpochSynchroniser(Part):
     """Checks the placement epoch of requests, and updates whichever node is behind."""
 
-    def __init__(self, view: ClusterView, fact_store: FactStore, peers: Peers) -> None:
-        """Create the synchroniser. It adopts each new placement once `fact_store` has stored it."""
+    def __init__(
+        self, view: ClusterView, gossip_record_store: GossipRecordStore, peers: Peers
+    ) -> None:
+        """Create the synchroniser. It adopts each new placement once that has been stored."""
         self._view = view
         self._peers = peers
         self._clock_s = asyncio.get_running_loop().time
@@ -84,7 +91,7 @@ class EpochSynchroniser(Part):
         # Waiting for a placement to become durable: the peers that sent it, and local requests.
         self._waiting_senders: dict[NodeId, tuple[int, Respond]] = {}
         self._epoch_waiters: dict[asyncio.Future[None], int] = {}
-        fact_store.on_stored.append(self.on_fact_stored)
+        gossip_record_store.on_stored.append(self.on_gossip_record_stored)
         view.on_placement.append(self._on_placement)
 
     def handlers(self) -> Handlers:
@@ -138,26 +145,28 @@ class EpochSynchroniser(Part):
         self._view.peer_epoch = max(self._view.peer_epoch, epoch)
 
     def _learn_placement(self, request: LearnPlacement, incoming: IncomingCall) -> None:
-        fact = decode_fact(request.fact)
-        if fact.name[:1] != PLACEMENT:
+        record = decode_gossip_record(request.gossip_record)
+        if record.name[:1] != PLACEMENT:
             raise CodecError("gossiped record is not a placement")
-        self._view.merge_fact(fact)
+        self._view.merge_gossip_record(record)
         if incoming.node in self._waiting_senders:  # the peer has given up its earlier message
             epoch, respond = self._waiting_senders.pop(incoming.node)
             respond(UnknownEpoch(f"placement epoch {epoch} has not been saved to disk yet"))
-        self._waiting_senders[incoming.node] = decode_placement(fact).epoch, incoming.respond
+        self._waiting_senders[incoming.node] = decode_placement(record).epoch, incoming.respond
         self._on_placement()
 
     def _read(self, _request: ReadPlacement) -> PlacementReply:
         placement = self._view.ring.placement
-        return PlacementReply(b"" if placement is None else encode_fact(placement.to_fact()))
+        return PlacementReply(
+            b"" if placement is None else encode_gossip_record(placement.to_gossip_record())
+        )
 
     # -- stored placements -----------------------------------------------------------------------
 
-    def on_fact_stored(self, fact: Fact) -> None:
-        """Handle a gossiped record that is now on disk. If it is a placement, start using it."""
-        if fact.name[:1] == PLACEMENT:
-            self._view.adopt_stored_placement(decode_placement(fact))
+    def on_gossip_record_stored(self, record: GossipRecord) -> None:
+        """Handle a gossip record that is now on disk. If it is a placement, start using it."""
+        if record.name[:1] == PLACEMENT:
+            self._view.adopt_stored_placement(decode_placement(record))
 
     def _on_placement(self) -> None:
         in_use = self._view.ring.epoch
@@ -271,7 +280,7 @@ class EpochSynchroniser(Part):
             for told in self._peers_behind.pop(node):
                 told(error)
 
-        request = LearnPlacement(encode_fact(placement.to_fact()))
+        request = LearnPlacement(encode_gossip_record(placement.to_gossip_record()))
         self._peers.send(node, request, LEARN_S_MAX, learnt, Lane.BACKGROUND)
 
     def _catch_up(self, call: OutgoingCall, refusal: StaleEpoch) -> None:
@@ -289,10 +298,10 @@ class EpochSynchroniser(Part):
 
         def read(node: NodeId, reply: PlacementReply | DynamoError) -> None:
             self._reading_from.discard(node)
-            if isinstance(reply, DynamoError) or not reply.fact:
+            if isinstance(reply, DynamoError) or not reply.gossip_record:
                 return
             try:
-                self._view.merge_fact(decode_fact(reply.fact))
+                self._view.merge_gossip_record(decode_gossip_record(reply.gossip_record))
             except (CodecError, Overloaded) as error:
                 log.error("placement rejected", extra={"peer": node, "reason": str(error)})
 

@@ -52,7 +52,7 @@ class PeerLinks(Part):
         served: the handlers for those requests.
         detector: estimates how likely it is that each node is down.
         heartbeats: tracks which nodes are reachable.
-        gossip: exchanges gossiped records.
+        gossip: exchanges gossip records.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class PeerLinks(Part):
         self.peers.on_answer = self.detector.on_sign_of_life
         self.peers.on_failure = self.heartbeats.probe_until_answered
         self.gossip = Gossip(ctx, view, self.peers, candidates=self._wanted_peers)
-        self.heartbeats.on_opinion.append(
+        self.heartbeats.on_peer_status.append(
             lambda node, status: self.gossip.on_peer_status(node, is_up=status is PeerStatus.UP)
         )
 

@@ -58,7 +58,8 @@ class SilentPeers:
 
     def _find_detour(self, route: Route, quorum: ReadQuorum | WriteQuorum) -> Route | None:
         """None if the request does not need a silent peer, or cannot succeed without one."""
-        # During a move, the size of a sloppy quorum depends on the nodes that were asked first.
+        # During a rebalance, the size of a sloppy quorum depends on the nodes that were asked
+        # first.
         if route.preference.sets or self._progress(route, quorum) is COMPLETE:
             return None
         if isinstance(quorum, WriteQuorum):

@@ -78,10 +78,12 @@ class Decommissioner(Part):
     def _on_placement(self) -> None:
         placement = self._view.placement
         me = self._view.me
-        seat = placement.members.get(me)
-        if seat is None or seat.state is PlacementRole.GONE:
+        member = placement.members.get(me)
+        if member is None or member.state is PlacementRole.GONE:
             return
-        self.is_dismissed = seat.state is PlacementRole.LEAVES and me not in placement.replica_nodes
+        self.is_dismissed = (
+            member.state is PlacementRole.LEAVES and me not in placement.replica_nodes
+        )
         self._take_writes(not self.is_dismissed)
         if self.is_dismissed:
             self._dismissed.set()

@@ -14,16 +14,16 @@ import msgspec
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import MembershipChanges, check_voter_quorum, planned_placement
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.next_placement import lacks_replica_counts
-from dynamo.core.rebalancing.report import MoveStatus, PlanPreview, move_status_of, preview_of
+from dynamo.core.rebalancing.rebalance_progress import ClusterRebalanceProgress
+from dynamo.core.rebalancing.report import MoveStatus, PlanPreview, preview_of, rebalance_status_of
 from dynamo.core.rebalancing.waves import split_into_waves
 from dynamo.errors import BadRequest, Overloaded, StaleEpoch
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.placement.planner import PlacementComputeRunner
-from dynamo.node.placement.progress_poller import MoveProgressPoller
+from dynamo.node.placement.progress_poller import RebalanceProgressPoller
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.unit_switch import QuorumUnitSwitch
 from dynamo.rpc.messages.placement import PlanReply, ReadPlan
@@ -51,7 +51,7 @@ class MembershipPlanner(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        progress_poller: MoveProgressPoller,
+        progress_poller: RebalanceProgressPoller,
         proposer: Proposer,
         planner: PlacementComputeRunner,
     ) -> None:
@@ -75,7 +75,7 @@ class MembershipPlanner(Part):
         """The progress of the current rebalancing, polled from all reachable nodes."""
         survey = await self._progress_poller.poll_cluster()
         resize_due = lacks_replica_counts(survey.placement, self._view.n_vals)
-        return move_status_of(survey, resize_due=resize_due)
+        return rebalance_status_of(survey, resize_due=resize_due)
 
     async def plan(self, changes: MembershipChanges) -> PlanPreview:
         """Preview membership changes, and remember the plan for `commit`.
@@ -129,7 +129,7 @@ class MembershipPlanner(Part):
         return await self.status()
 
     async def _compute_plan(
-        self, changes: MembershipChanges, survey: ClusterMoveProgress
+        self, changes: MembershipChanges, survey: ClusterRebalanceProgress
     ) -> tuple[Placement, PlanPreview]:
         """The placement that starts the membership changes, and a preview of their effect."""
 
@@ -169,13 +169,20 @@ class MembershipPlanner(Part):
 
 
 def _id_of(changes: MembershipChanges, now: Placement, after: Placement) -> str:
-    seats = [
-        (placement is now, node, seat.weight, seat.zone, seat.state, *filter(None, [seat.machine]))
+    members = [
+        (
+            placement is now,
+            node,
+            member.weight,
+            member.zone,
+            member.state,
+            *filter(None, [member.machine]),
+        )
         for placement in (now, after)
-        for node, seat in sorted(placement.members.items())
-        if seat.state is not PlacementRole.GONE
+        for node, member in sorted(placement.members.items())
+        if member.state is not PlacementRole.GONE
     ]
-    inputs: list[object] = [changes, seats, now.n_max]
+    inputs: list[object] = [changes, members, now.n_max]
     if after.machines:
         inputs.append("lanes")  # any node may commit the plan, so all must compute the same ID
     return hashlib.blake2b(msgspec.json.encode(inputs), digest_size=4).hexdigest()

@@ -7,9 +7,9 @@ from typing import Final
 
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.move_progress import (
-    ClusterMoveProgress,
-    MoveProgress,
+from dynamo.core.rebalancing.rebalance_progress import (
+    ClusterRebalanceProgress,
+    RebalanceProgress,
     decode_progress,
     encode_progress,
 )
@@ -25,11 +25,15 @@ log = logging.getLogger(__name__)
 ANSWER_S_MAX: Final = 2.0
 
 
-class MoveProgressPoller(Part):
+class RebalanceProgressPoller(Part):
     """Asks other nodes for the progress of their partition moves, and reports this node's."""
 
     def __init__(
-        self, view: ClusterView, send: Send, own: Callable[[], MoveProgress], seeds: Set[NodeId]
+        self,
+        view: ClusterView,
+        send: Send,
+        own: Callable[[], RebalanceProgress],
+        seeds: Set[NodeId],
     ) -> None:
         self._other_seeds = seeds - {view.me}
         self._view = view
@@ -43,7 +47,7 @@ class MoveProgressPoller(Part):
             )
         }
 
-    async def poll_cluster(self) -> ClusterMoveProgress:
+    async def poll_cluster(self) -> ClusterRebalanceProgress:
         """The current placement, with the progress of each node that replies.
 
         Raises:
@@ -59,11 +63,11 @@ class MoveProgressPoller(Part):
         if not placement.has_grown and self.has_no_seed_answered(ours):
             why = f"is waiting for {self._view.me} to reach another seed node"
             for node in ours.keys() - placement.members.keys():
-                seat = ours[node].seat._replace(state=PlacementRole.WAITS)
-                ours[node] = replace(ours[node], seat=seat, obstacle=why)
-        return ClusterMoveProgress(placement, ours, self._view.removed_members())
+                member = ours[node].seat._replace(state=PlacementRole.WAITS)
+                ours[node] = replace(ours[node], seat=member, obstacle=why)
+        return ClusterRebalanceProgress(placement, ours, self._view.removed_members())
 
-    def has_no_seed_answered(self, told: Mapping[NodeId, MoveProgress]) -> bool:
+    def has_no_seed_answered(self, told: Mapping[NodeId, RebalanceProgress]) -> bool:
         """Whether this node has other seeds, and none of them has replied.
 
         A node that has just founded a cluster then does not admit other nodes, because it may have
@@ -72,7 +76,7 @@ class MoveProgressPoller(Part):
         """
         return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
 
-    async def progress_by_node(self) -> dict[NodeId, MoveProgress]:
+    async def progress_by_node(self) -> dict[NodeId, RebalanceProgress]:
         """The progress of each node that replies in time."""
         told = {}
         for node, reply in (await self.call_reachable_nodes(ReadProgress())).items():

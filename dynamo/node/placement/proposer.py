@@ -4,7 +4,7 @@ import asyncio
 import logging
 from typing import Final
 
-from dynamo.core.cluster.facts import decode_fact, encode_fact
+from dynamo.core.cluster.gossip_records import decode_gossip_record, encode_gossip_record
 from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.paxos import Ballot, Proposal, Vote
@@ -13,8 +13,8 @@ from dynamo.core.rebalancing.votes import vote_shares, voters_needed
 from dynamo.errors import DynamoError, OutcomeUnknown, StaleEpoch
 from dynamo.node.calls import Send, await_commit, fan_out
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.cluster_view import GOSSIP_RECORDS_MAX, ClusterView
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.placement.voter import Voter
 from dynamo.rpc.messages.placement import AskVote, VoteReply
 
@@ -40,7 +40,7 @@ class Proposer:
         ctx: NodeContext,
         view: ClusterView,
         send: Send,
-        publisher: FactPublisher,
+        publisher: GossipRecordPublisher,
         voter: Voter,
     ) -> None:
         self._view = view
@@ -65,13 +65,13 @@ class Proposer:
         except DynamoError as error:
             raise OutcomeUnknown(f"{error}; the change may still take effect") from error
         log.info("placement decided", extra={"epoch": decided.epoch})
-        await self._publisher.publish(decided.to_fact(), peers_max=FACTS_MAX)
-        if decided.to_fact() != proposed.to_fact():
+        await self._publisher.publish(decided.to_gossip_record(), peers_max=GOSSIP_RECORDS_MAX)
+        if decided.to_gossip_record() != proposed.to_gossip_record():
             raise StaleEpoch("a different change was committed concurrently")
 
     async def _run_ballots(self, now: Placement, proposed: Placement) -> Placement:
         view = self._view
-        value = encode_fact(proposed.to_fact())
+        value = encode_gossip_record(proposed.to_gossip_record())
         outbid: Ballot | None = None
         for _ in range(TRIES):
             number, me = self._voter.record.promises.next_ballot(view.me, outbid)
@@ -83,7 +83,7 @@ class Proposer:
             if proposal.request.value is not None:
                 await self._ask_all(now, proposal)
             if proposal.decided is not None:
-                return decode_placement(decode_fact(proposal.decided))
+                return decode_placement(decode_gossip_record(proposal.decided))
             outbid = proposal.outbid
             await asyncio.sleep(self._rng.uniform(0, PAUSE_S_MAX))
             if view.placement.epoch == proposed.epoch:

@@ -11,13 +11,13 @@ from typing import Final
 
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.move_progress import SpreadStage
 from dynamo.core.rebalancing.quorum_unit import have_all_reached, sources_to_compare
+from dynamo.core.rebalancing.rebalance_progress import SpreadStage
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.placement.progress_poller import MoveProgressPoller
+from dynamo.node.placement.progress_poller import RebalanceProgressPoller
 from dynamo.node.streaming.partition_copier import CopyCursor, PartitionCopier
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
@@ -42,7 +42,7 @@ class SpreadVerifier(Part):
         ctx: NodeContext,
         view: ClusterView,
         hints: HintReader,
-        progress_poller: MoveProgressPoller,
+        progress_poller: RebalanceProgressPoller,
         copier: PartitionCopier,
     ) -> None:
         self.stage = SpreadStage.NONE

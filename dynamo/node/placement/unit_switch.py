@@ -17,7 +17,7 @@ from dynamo.core.rebalancing.quorum_unit import (
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import BadRequest, StaleEpoch
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.placement.progress_poller import MoveProgressPoller
+from dynamo.node.placement.progress_poller import RebalanceProgressPoller
 from dynamo.node.placement.proposer import Proposer
 
 TRIES: Final = 8
@@ -25,10 +25,10 @@ RETRY_S: Final = 0.25
 
 
 class QuorumUnitSwitch:
-    """Runs the votes that change the quorum unit, and repeats those that a move overtakes."""
+    """Runs the votes that change the quorum unit, and repeats those that a rebalance overtakes."""
 
     def __init__(
-        self, view: ClusterView, progress_poller: MoveProgressPoller, proposer: Proposer
+        self, view: ClusterView, progress_poller: RebalanceProgressPoller, proposer: Proposer
     ) -> None:
         self._view = view
         self._progress_poller = progress_poller

@@ -12,7 +12,7 @@ have confirmed that the disk is current (`membership/rollback_check.py`).
 import contextlib
 from typing import Final
 
-from dynamo.core.cluster.facts import decode_fact
+from dynamo.core.cluster.gossip_records import decode_gossip_record
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.paxos import (
@@ -26,7 +26,7 @@ from dynamo.core.rebalancing.paxos import (
 from dynamo.errors import CodecError, Overloaded, StaleEpoch, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.refill import RefillTracker
+from dynamo.node.membership.rebuild import RebuildTracker
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.placement import AskVote, VoteReply
@@ -85,16 +85,16 @@ class Voter(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        refill: RefillTracker,
+        rebuild: RebuildTracker,
         rollback_check: RollbackCheck,
         record: VoteRecord,
     ) -> None:
         self.record = record
         self._view = view
-        self._disk_was_lost = refill.begin_after_disk_loss
+        self._disk_was_lost = rebuild.begin_after_disk_loss
         self._rollback_check = rollback_check
         self._drawn = record.disk_id or ctx.rng.randbytes(_ID_BYTES)
-        view.on_placement.append(self._check_seat)
+        view.on_placement.append(self._check_member)
 
     def handlers(self) -> Handlers:
         return {AskVote: self._on_ask}
@@ -124,7 +124,7 @@ class Voter(Part):
             with contextlib.suppress(Overloaded, StorageError):
                 self.store_promises(lambda _error: None)
 
-    def _check_seat(self) -> None:
+    def _check_member(self) -> None:
         placement = self._view.placement
         me = self._view.me
         if me in placement.members and not placement.remembers_votes(me, self._drawn):
@@ -151,7 +151,7 @@ class Voter(Part):
                 f"cannot vote on epoch {request.epoch}: the current epoch is {now.epoch}"
             )
         if request.value is not None:
-            proposed = decode_placement(decode_fact(request.value))
+            proposed = decode_placement(decode_gossip_record(request.value))
             next_one = request.epoch, now.born_ms, len(now.replicas)
             if (proposed.epoch, proposed.born_ms, len(proposed.replicas)) != next_one:
                 raise CodecError(f"proposed placement does not follow epoch {now.epoch}")

@@ -4,10 +4,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.failure_detector import PeerStatus
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.facts import ROLLBACK_COUNTERS
+from dynamo.core.regions.gossip_records import ROLLBACK_COUNTERS
 from dynamo.core.reports.gossip import LearnedChange, change_id, describe_change
 from dynamo.core.reports.history import Event
 from dynamo.node.membership.cluster_view import ClusterView
@@ -18,13 +18,13 @@ CHANGES_MAX: Final = 50
 
 
 class EventJournal:
-    """The node failures, partition moves and gossiped facts that this node has seen since start.
+    """The node failures, partition moves and gossip records that this node has seen since start.
 
     Attributes:
         events: the most recent events, oldest first.
         away_since_ms: since when each unreachable node has been unreachable.
         opinion_since_ms: when each node's status (up, suspect or down) last changed.
-        changes: the most recent new facts, oldest first.
+        changes: the most recent new records, oldest first.
     """
 
     def __init__(
@@ -38,26 +38,28 @@ class EventJournal:
         self._wall_ms = wall_ms
         self._seen_nodes: set[NodeId] = set()
         self._is_moving = False
-        heartbeats.on_opinion.append(self._on_opinion)
+        heartbeats.on_peer_status.append(self._on_peer_status)
         view.on_placement.append(self._on_placement)
-        view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_gossip_record)
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name != ROLLBACK_COUNTERS:  # they change constantly, and would fill `changes`
-            text = describe_change(fact)
+    def _on_gossip_record(self, record: GossipRecord) -> None:
+        if record.name != ROLLBACK_COUNTERS:  # they change constantly, and would fill `changes`
+            text = describe_change(record)
             now_ms = self._wall_ms()
-            self.changes.append(LearnedChange(id=change_id(fact), text=text, learned_at_ms=now_ms))
+            self.changes.append(
+                LearnedChange(id=change_id(record), text=text, learned_at_ms=now_ms)
+            )
 
-    def on_gossip(self, fact: Fact, peer: NodeId) -> None:
-        """Record from which peer a new gossiped fact came, in its entry in `changes`."""
-        sent = change_id(fact)
+    def on_gossip(self, record: GossipRecord, peer: NodeId) -> None:
+        """Record from which peer a new gossip record came, in its entry in `changes`."""
+        sent = change_id(record)
         for change in self.changes:
             if change.id == sent:
                 change.learned_from = peer
 
-    def _on_opinion(self, node: NodeId, opinion: PeerStatus) -> None:
+    def _on_peer_status(self, node: NodeId, peer_status: PeerStatus) -> None:
         self.opinion_since_ms[node] = self._wall_ms()
-        if opinion is PeerStatus.UP:
+        if peer_status is PeerStatus.UP:
             if self.away_since_ms.pop(node, None) is not None and node in self._seen_nodes:
                 self._record_event(f"{node} back")
             self._seen_nodes.add(node)

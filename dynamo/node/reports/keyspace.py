@@ -65,7 +65,7 @@ class KeySampler:
         hashed = cache(self._first_by_hash)
         view = self._view
         found = []
-        has_data = view.ring.placement is not None and not self._stores.refill.source_count_left
+        has_data = view.ring.placement is not None and not self._stores.rebuild.source_count_left
         for database in DATABASES:
             prefix = view.generations.add_tag(encode_bucket(database))
             properties = view.properties.properties_of(database)

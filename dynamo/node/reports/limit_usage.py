@@ -13,8 +13,8 @@ from dynamo.node.part import Part
 
 
 def _region_history_usage(view: ClusterView) -> float:
-    fact = view.facts.get(NAME)
-    return len(fact.body) / REGION_CONFIG_BYTES_MAX if fact else 0
+    record = view.gossip_records.get(NAME)
+    return len(record.body) / REGION_CONFIG_BYTES_MAX if record else 0
 
 
 _USAGE: Final[Mapping[MetadataLimit, Callable[[ClusterView], float]]] = {

@@ -73,7 +73,7 @@ class LocalReports:
         self._blocked_transactions = blocked_transactions
         self._transfers = transfers
         self._early_delivery = early_delivery
-        links.heartbeats.on_opinion.append(self._on_peer_status)
+        links.heartbeats.on_peer_status.append(self._on_peer_status)
 
     def _on_peer_status(self, _peer: NodeId, status: PeerStatus) -> None:
         if status is PeerStatus.UP and self._view.peers() <= self._view.reachable:
@@ -114,7 +114,7 @@ class LocalReports:
             slow_round_trips_ms=self._slow_round_trips_ms(),
             slow_links=self._transfers.slow_links(),
             hints=self.hints().hints,
-            refills=self._stores.refill.source_count_left > 0,
+            refills=self._stores.rebuild.source_count_left > 0,
             refill_bytes_per_s=int(recorder.read_metric("refill_bytes_per_second")),
             refill_left_s=int(recorder.read_metric("refill_left_seconds")) or None,
             is_empty=not (trees.n_vals() or trees.unloaded_partitions()),

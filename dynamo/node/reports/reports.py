@@ -134,20 +134,23 @@ class ClusterReports(Part):
 
         Without `names_buckets`, the report names only the built-in bucket types.
         """
-        vitals, moving = await asyncio.gather(
-            self.report_requests.collect_reports("vitals", LocalHealthReport), self._current_move()
+        local_health, moving = await asyncio.gather(
+            self.report_requests.collect_reports("vitals", LocalHealthReport),
+            self._current_rebalance(),
         )
         view = self._view
         counts = fewest_replicas_by_n_val(view.ring, view.n_vals, view.replica_count_overrides)
         programs = self._programs()
-        buckets = buckets_in_use(view.properties, vitals.values())
+        buckets = buckets_in_use(view.properties, local_health.values())
         if not names_buckets:
             names = NameFilter(self._is_built_in_type, lambda _: False)
             buckets = {names.visible_name(bucket): buckets[bucket] for bucket in sorted(buckets)}
-            vitals = {node: report and names.vitals(report) for node, report in vitals.items()}
+            local_health = {
+                node: report and names.vitals(report) for node, report in local_health.items()
+            }
         situation = ClusterHealthInput(
             me=view.me,
-            nodes=self._node_healths(vitals, programs),
+            nodes=self._node_healths(local_health, programs),
             n_val=self._n_val(),
             replica_sets={
                 n: partitions_per_replica_set(view.ring, n, count) for n, count in counts.items()
@@ -185,16 +188,16 @@ class ClusterReports(Part):
 
     def _node_healths(
         self,
-        vitals: Mapping[NodeId, LocalHealthReport | None],
+        local_health: Mapping[NodeId, LocalHealthReport | None],
         programs: Mapping[NodeId, ReleaseInfo | None],
     ) -> list[NodeHealth]:
         ring = self._view.ring
         sets = partitions_per_replica_set(ring, self._n_val(), self._count())
         duplicates = {
             n: at
-            for node_vitals in vitals.values()
-            if node_vitals
-            for n, at in node_vitals.duplicates.items()
+            for node_local_health in local_health.values()
+            if node_local_health
+            for n, at in node_local_health.duplicates.items()
         }
         return [
             NodeHealth(
@@ -202,22 +205,22 @@ class ClusterReports(Part):
                 state=node_state_of(ring, node),
                 opinion=str(self._heartbeats.peer_status(node)),
                 is_lagging=node in self._view.lagging,
-                zone=record.zone if seat is None else seat.zone,
-                machine="" if seat is None else seat.machine,
+                zone=record.zone if member is None else member.zone,
+                machine="" if member is None else member.machine,
                 http=str(record.http),
                 partitions=sum(count for nodes, count in sets.items() if node in nodes),
                 away_since_ms=self.journal.away_since_ms.get(node),
                 answer_ms=self.report_requests.best_response_time_ms(node),
                 duplicate=duplicates.get(node),
                 version=program.version if (program := programs.get(node)) else None,
-                vitals=vitals.get(node),
+                vitals=local_health.get(node),
             )
             for record in self._view.membership.present_members()
             for node in [record.node_id]
-            for seat in [ring.placement.members.get(node) if ring.placement else None]
+            for member in [ring.placement.members.get(node) if ring.placement else None]
         ]
 
-    async def _current_move(self) -> MoveSummary:
+    async def _current_rebalance(self) -> MoveSummary:
         ring = self._view.ring
         nodes = (self._view.me, *self._view.peers())
         placement = ring.placement
@@ -308,15 +311,17 @@ class ClusterReports(Part):
     def gossip_report(self) -> GossipReport:
         """Each member's status as this node sees it, and the latest changes learned by gossip."""
         view = self._view
-        opinion = self._heartbeats.peer_status
+        peer_status = self._heartbeats.peer_status
         journal = self.journal
         since_ms = journal.opinion_since_ms
         return GossipReport(
             node=view.me,
             now_ms=self._wall_ms(),
-            digest=view.facts.hash.hex(),
+            digest=view.gossip_records.hash.hex(),
             members=[
-                PeerStatusReport(node=node, opinion=str(opinion(node)), since_ms=since_ms.get(node))
+                PeerStatusReport(
+                    node=node, opinion=str(peer_status(node)), since_ms=since_ms.get(node)
+                )
                 for node in sorted({view.me, *view.peers()})
             ],
             changes=list(journal.changes),

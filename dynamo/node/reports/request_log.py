@@ -1,4 +1,4 @@
-"""Logs slow and failed requests with their receipts, and requests with an id on all their replicas.
+"""Logs slow and failed requests with their traces, and requests with an id on all their replicas.
 
 An id does not travel with the reads and writes of its request, which share messages with others.
 When the request has ended, its node tells the nodes of the key, and each logs the version that it

@@ -23,7 +23,7 @@ class QuorumOperation(Struct, Generic[_State], eq=False):
         state: what is written, or what has been read.
         began_s: when it was sent, on the stopwatch.
         asked_s: the same, for the nodes that were asked later.
-        recorder: the record for the receipt, if the client wants one.
+        recorder: the record for the trace, if the client wants one.
         is_over: it has its outcome, which is `error` or else success.
     """
 

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Iterable
 
 from dynamo.core.buckets.bucket_types import decode_type
-from dynamo.core.cluster.facts import TYPE, Fact
+from dynamo.core.cluster.gossip_records import TYPE, GossipRecord
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.key_request import AnyKeyRequest, WriteRequest
@@ -24,11 +24,11 @@ class RemovedTypes:
     def __init__(self, view: ClusterView, stopwatch_s: Callable[[], float]) -> None:
         self.removed_s: dict[bytes, float] = {}
         self._stopwatch_s = stopwatch_s
-        view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_gossip_record)
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name[:1] == TYPE:
-            known = decode_type(fact)
+    def _on_gossip_record(self, record: GossipRecord) -> None:
+        if record.name[:1] == TYPE:
+            known = decode_type(record)
             if known.removals and not (known.active or known.closing):
                 self.removed_s[known.name] = self._stopwatch_s()
 

@@ -13,7 +13,7 @@ class RequestScope(Struct, frozen=True):
 
     Attributes:
         timeout_s: the time left, counted from the call that receives this scope.
-        trace: records the replicas' replies, if the client asked for a receipt.
+        trace: records the replicas' replies, if the client asked for a trace.
         session: reads return at least what the session has seen; reads and writes advance it.
         grace_start_s: the wait for primaries counts from this stopwatch time, if it precedes the
             key request. The steps of a delete or touch share one grace period in this way.

@@ -1,11 +1,11 @@
 """Records what happens to a request, to build its request trace (`Receipt`).
 
-Only requests that ask for a receipt are traced. They take the same steps as any other, except that
+Only requests that ask for a trace are traced. They take the same steps as any other, except that
 a read asks the remaining replicas as soon as it has its result. `wait_for_all_answers` then waits
-for them, so that the receipt includes every replica except stragglers. Other requests keep only
-their replies, from which `trace_of_replies` builds a less detailed receipt.
+for them, so that the trace includes every replica except stragglers. Other requests keep only
+their replies, from which `trace_of_replies` builds a less detailed trace.
 
-Nodes' clocks are never compared. The times in a coordinator's receipt are shifted by the time at
+Nodes' clocks are never compared. The times in a coordinator's trace are shifted by the time at
 which the request was forwarded to it, which preserves the order of events.
 """
 
@@ -39,13 +39,13 @@ from dynamo.rpc.messages.replicas import WriteDone
 
 log = logging.getLogger(__name__)
 
-# A receipt is sent in a header, so a request that is retried keeps only its latest attempts.
+# A trace is sent in a header, so a request that is retried keeps only its latest attempts.
 _ATTEMPTS_MAX = 3
 _FORWARDS_MAX = 8
 
 
 class Trace:
-    """Records the read and the write of one request, for its receipt.
+    """Records the read and the write of one request, for its trace.
 
     Attributes:
         stragglers: the nodes that the request has stopped waiting for.
@@ -59,7 +59,7 @@ class Trace:
         self._reads = deque[TraceRecorder | QuorumTrace](maxlen=_ATTEMPTS_MAX)
         self._writes = deque[TraceRecorder | QuorumTrace](maxlen=_ATTEMPTS_MAX)
         self._forwards = deque[Forward](maxlen=_FORWARDS_MAX)
-        self._unreported_write: QuorumTrace | None = None  # forwarded, but without a receipt
+        self._unreported_write: QuorumTrace | None = None  # forwarded, but without a trace
         self._is_next_read_hedge = False
         self._is_abridged = False
         self._asked_s: dict[NodeId, list[float]] = {}  # outstanding requests only
@@ -103,7 +103,7 @@ class Trace:
         )
 
     def record_forward(self, node: NodeId, me: NodeId) -> None:
-        """Record that the write was forwarded to `node`. Details come with that node's receipt."""
+        """Record that the write was forwarded to `node`. Details come with that node's trace."""
         self._unreported_write = QuorumTrace(coordinator=node, forwarded_by=me)
         outcome = ForwardOutcome.NO_ANSWER
         self._forwards.append(
@@ -113,7 +113,7 @@ class Trace:
     def add_forwarded_receipt(
         self, node: NodeId, me: NodeId, reply: WriteDone | DynamoError, sent_s: float
     ) -> None:
-        """Record the reply to the write that `me` last forwarded to `node`, and add its receipt."""
+        """Record the reply to the write that `me` last forwarded to `node`, and add its trace."""
         took_s = self._clock_s() - sent_s
         receipt = reply.receipt
         error = reply if isinstance(reply, DynamoError) else None
@@ -175,7 +175,7 @@ class Trace:
         return True
 
     def receipt(self) -> Receipt:
-        """Build the receipt from what has been recorded so far."""
+        """Build the trace from what has been recorded so far."""
         reads, writes = (
             [
                 attempt.reply_trace() if isinstance(attempt, TraceRecorder) else attempt
@@ -196,7 +196,7 @@ class Trace:
         )
 
     def attach_to(self, error: DynamoError) -> None:
-        """Attach the receipt recorded so far to the request's error."""
+        """Attach the trace recorded so far to the request's error."""
         receipt = self.receipt()
         if not receipt.is_empty:
             error.receipt = encode_receipt(receipt)
@@ -204,7 +204,7 @@ class Trace:
             error.acks = max(error.acks, receipt.write.acks)
 
     def record_request(self, node: NodeId) -> None:
-        """Record a request to a node. The receipt waits for its reply."""
+        """Record a request to a node. The trace waits for its reply."""
         self._asked_s.setdefault(node, []).append(self._clock_s())
         self._detector.watcher.notify(self)
 
@@ -284,7 +284,7 @@ class TraceRecorder:
         self._relays: dict[tuple[NodeId, NodeId], _TracedCall] = {}
 
     def reply_trace(self) -> QuorumTrace:
-        """Return what has been recorded so far, for the receipt."""
+        """Return what has been recorded so far, for the trace."""
         nodes = sorted(self._replicas, key=lambda node: self._order.get(node, len(self._order)))
         return replace(
             self._summary,
@@ -382,7 +382,7 @@ class TraceRecorder:
         self._end(self._fetches[node])
 
     def record_relay_request(self, primary: NodeId, relay: NodeId) -> None:
-        """Record that a write was sent to `primary` through `relay`. The receipt does not wait."""
+        """Record that a write was sent to `primary` through `relay`. The trace does not wait."""
         note = _TracedCall(primary, None, self._elapsed_s, via=relay, is_hedge=True)
         self._relays[primary, relay] = note
 
@@ -443,7 +443,7 @@ def trace_of_replies(
     asked_s: Mapping[NodeId, float],
     replies: Replies,
 ) -> QuorumTrace:
-    """Build a reduced receipt from the replies to a request that was not traced.
+    """Build a reduced trace from the replies to a request that was not traced.
 
     `asked_s` contains the send times of the nodes that were not asked at `began_s`.
     """

@@ -12,7 +12,7 @@ from typing import Final
 QUIET_S: Final = 2.0
 """A bulk transfer to this node counts as ended after this long without new data.
 
-A bulk transfer is a rebuild (refill) after a disk was lost, or a backlog of hints.
+A bulk transfer is a rebuild (rebuild) after a disk was lost, or a backlog of hints.
 """
 
 HINTS_S_MAX: Final = 60.0

@@ -17,7 +17,7 @@ from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.refill import RefillTracker
+from dynamo.node.membership.rebuild import RebuildTracker
 from dynamo.node.part import Part
 from dynamo.node.stores.catch_up import BulkTransferTracker
 from dynamo.node.stores.removal_tracker import RemovalTracker
@@ -45,7 +45,7 @@ class Stores(Part):
         deleted: the list of its copies that are tombstones.
         promises: its Paxos promises to the coordinators of ordered (linearizable) updates.
         watch: records when values were removed.
-        refill: tracks whether the data has been rebuilt after a disk loss.
+        rebuild: tracks whether the data has been rebuilt after a disk loss.
         catch_up_tracker: tracks whether missing data is arriving in bulk.
     """
 
@@ -90,7 +90,7 @@ class Stores(Part):
         )
         self.objects.fetcher.hint_rows = self.hints.possible_hint_storage_keys
         self.catch_up_tracker = BulkTransferTracker(ctx.clock_s)
-        self.refill = RefillTracker(
+        self.rebuild = RebuildTracker(
             engine,
             view,
             has_anti_entropy=ctx.config.anti_entropy,
@@ -135,7 +135,7 @@ class Stores(Part):
             Gauge(
                 "refill_nodes_left",
                 "nodes that remain to be compared during a rebuild (refill) after disk loss",
-                lambda: self.refill.source_count_left,
+                lambda: self.rebuild.source_count_left,
             ),
             Gauge("store_bytes", "size of the data in the store", lambda: engine.size.held_bytes),
             Gauge(
@@ -196,7 +196,7 @@ class Stores(Part):
 
     def may_have_lost(self, key: bytes) -> bool:
         """Whether this node may have lost a write of a key, so its copy cannot count towards R."""
-        return key in self.objects.unverified.keys or self.refill.may_have_lost(key)
+        return key in self.objects.unverified.keys or self.rebuild.may_have_lost(key)
 
     def merged_copy_and_hints(self, key: bytes) -> Siblings:
         """The merge of this node's copy of a key and its hints for it; empty on a disk error."""

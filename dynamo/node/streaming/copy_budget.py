@@ -38,7 +38,7 @@ class CopyBudget:
     def __init__(self, ctx: NodeContext, view: ClusterView) -> None:
         self._view = view
         self._pacer = ctx.pacer
-        self._refill_rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES
+        self._rebuild_rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES
 
     @property
     def has_clients(self) -> bool:
@@ -57,7 +57,7 @@ class CopyBudget:
 
     def min_rate_page_bytes(self, round_trip_s: float) -> float:
         """The page size with which copies reach their minimum rate, at `round_trip_s` per page."""
-        return _HEADROOM * self._refill_rate_min * UNIT_BYTES * round_trip_s / PARTITIONS_AT_ONCE
+        return _HEADROOM * self._rebuild_rate_min * UNIT_BYTES * round_trip_s / PARTITIONS_AT_ONCE
 
     def charge_and_get_pause_ms(self, partition: int, units: float) -> int:
         """Charge a copied page to the pacer. Returns how long to wait before the next page."""
@@ -72,11 +72,11 @@ class CopyBudget:
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
     def transfer_kind_of(self, partition: int) -> TransferKind:
-        """Which rate limit applies to copying this partition: that of a refill, or of a move."""
-        return TransferKind.REFILL if self.restores_lost_replica(partition) else TransferKind.MOVE
+        """Which rate limit applies to copying this partition: a rebuild's or a rebalance's."""
+        return TransferKind.REBUILD if self.restores_lost_replica(partition) else TransferKind.MOVE
 
     def _rate_min(self, partition: int) -> float:
-        return self._refill_rate_min if self.restores_lost_replica(partition) else 0.0
+        return self._rebuild_rate_min if self.restores_lost_replica(partition) else 0.0
 
     def restores_lost_replica(self, partition: int) -> bool:
         """Whether a copy of this partition restores a lost replica."""

@@ -1,4 +1,4 @@
-"""Measures this node's copy rate, to estimate how long a move, a refill or a plan will take."""
+"""Measures this node's copy rate, to estimate the duration of a rebalance, rebuild or plan."""
 
 import math
 from collections import deque
@@ -15,17 +15,17 @@ BYTES_MIN: Final = 16 * 2**20
 """Smaller moves are not measured, because votes and round trips dominate their duration."""
 
 RATE_WINDOW_S: Final = 20
-"""The rate of a refill is averaged over this many seconds."""
+"""The rate of a rebuild is averaged over this many seconds."""
 
 _META_KEY: Final = b"move_pace"
 
 
-class MoveMeter:
+class RebalanceMeter:
     """Measures the speed of the current or last partition move, including its planned pauses.
 
     Attributes:
-        bytes_per_s: how fast the store grew in the last move that was large enough; 0 if there was
-            none. It is kept across restarts.
+        bytes_per_s: how fast the store grew in the last rebalance that was large enough; 0 if there
+            was none. It is kept across restarts.
     """
 
     def __init__(self, engine: Engine, clock_s: Callable[[], float]) -> None:
@@ -51,7 +51,7 @@ class MoveMeter:
         self._held_bytes = self._engine.size.held_bytes
 
     def record_stall(self) -> None:
-        """Leave the time since the last copied partition out of the rate, as the move was stuck."""
+        """Leave the time since the last copied partition out of the rate, as copying was stuck."""
         self._timed_s = self._clock_s()
 
     def record_partition_copied(self) -> None:
@@ -68,8 +68,8 @@ class MoveMeter:
                 self._engine.commit([PutRow(Table.META, _META_KEY, record)], lambda _error: None)
 
 
-class RefillMeter:
-    """Measures the rate of a rebuild (refill), and estimates its remaining time."""
+class RebuildMeter:
+    """Measures the rate of a rebuild (rebuild), and estimates its remaining time."""
 
     def __init__(self, clock_s: Callable[[], float], pulled_bytes: Callable[[], int]) -> None:
         """`pulled_bytes` returns the total bytes fetched from peers since this node started."""
@@ -78,12 +78,12 @@ class RefillMeter:
         self.reset()
 
     def reset(self) -> None:
-        """Restart the measurement, at the start and at the end of a refill."""
+        """Restart the measurement, at the start and at the end of a rebuild."""
         self._first_bytes = self._last_bytes = self._pulled_bytes()
         self._samples = deque([(self._clock_s(), self._first_bytes)], maxlen=RATE_WINDOW_S + 1)
 
     def record_page(self) -> None:
-        """Update the refill rate after a page of keys or chunks has arrived."""
+        """Update the rebuild rate after a page of keys or chunks has arrived."""
         now_s = self._clock_s()
         self._last_bytes = self._pulled_bytes()
         if now_s >= self._samples[-1][0] + 1:
@@ -98,6 +98,6 @@ class RefillMeter:
         return 0
 
     def remaining_s(self, keys_done: int, keys_left: int) -> int:
-        """Estimate the seconds that the refill needs for `keys_left` more keys; 0 if unknown."""
+        """Estimate the seconds that the rebuild needs for `keys_left` more keys; 0 if unknown."""
         left_bytes = (self._last_bytes - self._first_bytes) / keys_done * max(keys_left, 0)
         return math.ceil(left_bytes / rate) if (rate := self.bytes_per_s()) else 0

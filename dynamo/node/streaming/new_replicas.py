@@ -6,8 +6,8 @@ enough even though writes continue, because by then they need a quorum of the ne
 
 A node that stays a replica of the same keys may skip the comparison, and does so if its disk is
 full. Each old replica that leaves is replaced by one that has all the data, so no write ends up on
-fewer replicas than it had. Without this, full nodes that missed some writes would block the move
-that frees space on them.
+fewer replicas than it had. Without this, full nodes that missed some writes would block the
+rebalance that frees space on them.
 
 The progress of a copy is not stored. After a restart the node compares again, and fetches what is
 still missing.
@@ -23,13 +23,13 @@ from typing import Final
 
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.move_progress import copy_sources_of
+from dynamo.core.rebalancing.rebalance_progress import copy_sources_of
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError, NoDiskSpace
 from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.streaming.copy_rate import MoveMeter
+from dynamo.node.streaming.copy_rate import RebalanceMeter
 from dynamo.node.streaming.older_hints import OlderHints
 from dynamo.node.streaming.partition_copier import CopyCursor, PartitionCopier
 from dynamo.node.streaming.pipeline import ConcurrentSteps
@@ -66,7 +66,7 @@ class IncomingPartitionCopier(Part):
     """
 
     def __init__(
-        self, view: ClusterView, send: Send, copier: PartitionCopier, pace: MoveMeter
+        self, view: ClusterView, send: Send, copier: PartitionCopier, pace: RebalanceMeter
     ) -> None:
         self.obstacle = ""
         self._view = view
@@ -157,9 +157,9 @@ class IncomingPartitionCopier(Part):
     def _sources(self, placement: Placement, partition: int) -> list[NodeId]:
         """The nodes to copy a moving partition from, in order of preference.
 
-        A node that drops its copy after the move comes first: reading the copy leaves it in the
-        page cache, which speeds up the drop. A node that leaves the cluster is not preferred, since
-        it drops all partitions of the move.
+        A node that drops its copy after the rebalance comes first: reading the copy leaves it in
+        the page cache, which speeds up the drop. A node that leaves the cluster is not preferred,
+        since it drops all partitions of the rebalance.
         """
         dropping = placement.staying_members.difference(placement.targets[partition])
         others = [node for node in copy_sources_of(placement, partition) if node != self._view.me]

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.move_progress import decode_progress
+from dynamo.core.rebalancing.rebalance_progress import decode_progress
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import NotReady
 from dynamo.node.calls import Send, call_all

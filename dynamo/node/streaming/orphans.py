@@ -1,4 +1,4 @@
-"""Drops orphans: keys that a node holds without being their replica, usually after a move.
+"""Drops orphans: keys that a node holds without being their replica, usually after a rebalance.
 
 An orphan is dropped only after every primary has confirmed it. The primaries almost always have it
 already, and one message confirms a page of keys. However, a hint or a repair may arrive after its

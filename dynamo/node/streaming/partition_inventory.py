@@ -37,7 +37,7 @@ class PartitionInventory(Part):
         """Reply with a page of a partition's keys and digests.
 
         The request has passed `EpochSynchroniser.check_request_epoch`, so this node already rejects
-        writes that use the placement from before the move.
+        writes that use the placement from before the rebalance.
         """
         if not 0 <= request.partition < self._partitions:
             raise BadRequest(f"partition {request.partition} does not exist")
@@ -58,8 +58,8 @@ class PartitionInventory(Part):
         elif is_loaded and partition_root_digest(self._trees, request.partition) == request.root:
             incoming.respond(PartitionPage([], [], b"", 0))
         else:
-            # Wait for a commit first: writes accepted before the move may be in the hash trees but
-            # not yet in their index, from which the keys are listed.
+            # Wait for a commit first: writes accepted before the rebalance may be in the hash trees
+            # but not yet in their index, from which the keys are listed.
             self._trees.call_when_durable(respond)
 
     def _page(self, request: ListPartition) -> PartitionPage:

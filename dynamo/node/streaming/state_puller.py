@@ -155,7 +155,7 @@ class StatePuller(Part):
         state_bytes = self.page_bytes_max
         while page := self._next_page(keys, start, self._page_keys_max(peer, state_bytes)):
             await self._warm_local_copies(peer, page)
-            request = ReadStates(page, pace is TransferKind.REFILL)
+            request = ReadStates(page, pace is TransferKind.REBUILD)
             held = await self.ask_and_merge(peer, request, partial(_states_in, page), pace)
             states = held.states
             if not states:
@@ -237,7 +237,7 @@ class StatePuller(Part):
 
     def _charge_ms(self, request: ReadStates, units: float) -> int:
         """Charge a page to this node's pacer. Returns how long to wait before the next one."""
-        pace = TransferKind.REFILL if request.is_refill else TransferKind.REPAIR
+        pace = TransferKind.REBUILD if request.is_rebuild else TransferKind.REPAIR
         return charge_transfer_ms(self._ctx, pace, units)
 
     async def ask_and_merge(
@@ -335,7 +335,7 @@ def charge_transfer_ms(ctx: NodeContext, pace: TransferKind, units: float) -> in
     if pace is TransferKind.REPAIR:
         return ctx.pacer.charge_and_get_pause_ms(units)
     rate_min = (
-        ctx.config.refill_bytes_per_s_min / UNIT_BYTES if pace is TransferKind.REFILL else 0.0
+        ctx.config.refill_bytes_per_s_min / UNIT_BYTES if pace is TransferKind.REBUILD else 0.0
     )
     return ctx.pacer.charge_copy_get_pause_ms(units, rate_min) if pace else 0
 

@@ -179,7 +179,7 @@ class TombstoneRequestHandler(Part):
         objects = self._objects
         keys = request.keys
         now_ms = self._cluster_ms()
-        if TombstoneHold.read(self._view.facts.get).is_active(now_ms):
+        if TombstoneHold.read(self._view.gossip_records.get).is_active(now_ms):
             return TombstoneStates([int(TombstoneState.HELD)] * len(keys))
         for key in keys:
             self._forget_detached(key)

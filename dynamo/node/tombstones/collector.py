@@ -359,7 +359,7 @@ class TombstoneCollector(Part):
         """Why no key can be collected now; "" if some may be."""
         # Without a majority the time is 0, and a hold that has long ended would seem active.
         now_ms = self._cluster_ms()
-        if now_ms and TombstoneHold.read(self._view.facts.get).is_active(now_ms):
+        if now_ms and TombstoneHold.read(self._view.gossip_records.get).is_active(now_ms):
             return HELD
         return (proof or self._rounds).obstacle
 

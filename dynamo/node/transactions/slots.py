@@ -1,5 +1,6 @@
 """The slots in which this node commits its transactions.
 
+A slot is a key that holds one transaction record at a time, and is reused to avoid tombstones.
 A transaction uses a slot with the same replicas as one of its most replicated keys. So the slot is
 as durable as each key, and has a majority whenever all keys do.
 """

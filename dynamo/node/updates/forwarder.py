@@ -101,9 +101,11 @@ class UpdateForwarder:
         Stand-ins count as primaries in that route, so that they can coordinate the write.
         """
         me = self._ctx.me
-        newcomers = route.preference.newcomers
+        joining_replicas = route.preference.joining_replicas
         slots = sorted(route.slots, key=lambda slot: slot.stands_in_for is not None)
-        earlier = list(takewhile(me.__ne__, (node for node, _ in slots if node not in newcomers)))
+        earlier = list(
+            takewhile(me.__ne__, (node for node, _ in slots if node not in joining_replicas))
+        )
         remaining = await self._takeover.skip_silent(earlier, deadline_s)
         candidates = [Slot(node, None) for node in remaining]
         own = [slot for slot in slots if slot.node == me]

@@ -1,4 +1,4 @@
-"""Keeps one winner among conditional writes when a move gives their key another coordinator.
+"""Keeps one winner among conditional writes when a rebalance gives their key another coordinator.
 
 1. A node decides a write only if the key's replicas have not changed since the write was routed.
 2. The new coordinator asks the former one for the key's last winner, and checks against that too.
@@ -23,7 +23,7 @@ from dynamo.node.updates.takeover import TakeoverGuard
 from dynamo.rpc.messages.replicas import LastWinnerReply, ReadLastWinner
 
 HANDOVER_S: Final = 30.0
-"""For how long a former coordinator is asked. Gossip tells it of the move much sooner."""
+"""For how long a former coordinator is asked. Gossip tells it of the rebalance much sooner."""
 
 
 class CoordinatorHandover:

@@ -8,7 +8,7 @@ earlier than the flush. Both are measured by the monotonic clock, which clock sk
 A write that learns of a flush while it runs is rejected by `node/requests/flush_retry.py`.
 """
 
-from dynamo.core.cluster.facts import GENERATION, Fact
+from dynamo.core.cluster.gossip_records import GENERATION, GossipRecord
 from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.retries.attempts import Attempt, RecordedAttempt
 from dynamo.core.retries.ledger import retry_window_ms
@@ -74,6 +74,6 @@ class LateAttemptGuard:
                     )
                 raise AttemptRejected("the idempotency key may predate the bucket's last flush")
 
-    def _record_flush(self, fact: Fact) -> None:
-        if fact.name.startswith(GENERATION):
-            self._flushed_s[fact.name.removeprefix(GENERATION)] = self._stopwatch_s()
+    def _record_flush(self, record: GossipRecord) -> None:
+        if record.name.startswith(GENERATION):
+            self._flushed_s[record.name.removeprefix(GENERATION)] = self._stopwatch_s()

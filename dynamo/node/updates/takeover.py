@@ -71,7 +71,7 @@ class TakeoverGuard:
         self._send = senders.send
         self._pings = senders.stragglers.probers.pings
         self._lost_at_s: dict[NodeId, float] = {}
-        links.heartbeats.on_opinion.append(self._on_peer_status)
+        links.heartbeats.on_peer_status.append(self._on_peer_status)
 
     def is_present(self, node: NodeId) -> bool:
         """Whether a node is reachable, or is running and likely to be reconnected shortly."""

@@ -299,7 +299,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         route = request.attempt.route
         if (
             route
-            and route.preference.newcomers
+            and route.preference.joining_replicas
             and self._update_writer.replicas_lacking_chunks(request, route)
         ):
             return False

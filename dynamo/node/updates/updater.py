@@ -86,9 +86,9 @@ def _as_get(read: ReadQuorum, notfound_ok: bool, basic_quorum: bool) -> ReadQuor
 def _for_update(read: ReadQuorum) -> ReadQuorum:
     """Adapt a read quorum for an update: "not found" counts as an answer.
 
-    In a sloppy quorum, the answers of nodes that are being refilled count too.
+    In a sloppy quorum, the answers of nodes that are being rebuilt count too.
     """
-    return replace(read, notfound_ok=True, counts_refilling=read.sloppy)
+    return replace(read, notfound_ok=True, counts_rebuilding=read.sloppy)
 
 
 @lru_cache(maxsize=64)

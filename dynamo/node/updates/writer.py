@@ -131,13 +131,13 @@ class UpdateWriter:
 
     def replicas_lacking_chunks(self, request: AnyUpdateRequest, route: Route) -> list[NodeId]:
         """The new replicas that may lack the key's chunks; [] if the quorum can do without them."""
-        if not (route.preference.newcomers and root_chunk_ids_in_siblings(request.state)):
+        if not (route.preference.joining_replicas and root_chunk_ids_in_siblings(request.state)):
             return []
         if all(type(operation) is Delete for operation in request.change.operations):
             return []
         nodes = [
             node
-            for node in route.preference.newcomers
+            for node in route.preference.joining_replicas
             if (node, None) in route.slots
             and (route.epoch, node, request.encoded) not in self._known_chunk_holders
         ]

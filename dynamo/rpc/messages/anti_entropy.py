@@ -115,11 +115,11 @@ class ReadStates(Request[StatesReply]):
 
     Attributes:
         keys: encoded keys.
-        is_refill: the sender is restoring a lost replica, so `refill_bytes_per_s_min` applies.
+        is_rebuild: the sender is restoring a lost replica, so `refill_bytes_per_s_min` applies.
     """
 
     keys: Items[bytes]
-    is_refill: bool = False
+    is_rebuild: bool = False
 
 
 @reply(88)

@@ -9,8 +9,8 @@ travels as the array of its fields. A receiver skips fields that it does not kno
 ones their defaults, so new fields go to the end. A new request declares the feature `level`
 that introduces it, since the previous release cannot serve it.
 
-Nested values (siblings, contexts, facts) are bytes in encodings of their own. Code that uses them
-decodes and checks them; code that only stores or compares them does not need to.
+Nested values (siblings, contexts, gossip records) are bytes in encodings of their own. Code that
+uses them decodes and checks them; code that only stores or compares them does not need to.
 """
 
 import enum
@@ -69,7 +69,7 @@ class Precondition(enum.Enum):
             have to be fetched from the disk (`node/peers/cold_reads.py`).
         STATES: the whole states of those copies; only their clocks if the request says
             `version_only`.
-        CONFIRMED: the request compares or copies data for repair. A node that is refilling a lost
+        CONFIRMED: the request compares or copies data for repair. A node that is rebuilding a lost
             disk neither sends nor answers such a request until enough peers have
             checked for a rollback (`node/membership/rollback_check.py`).
     """

@@ -21,13 +21,13 @@ class TransferKind(enum.IntEnum):
         NONE: no limit, because a client waits for it.
         REPAIR: the limit of all background work.
         MOVE: the limit for copying a partition to a new replica.
-        REFILL: like `MOVE`, but with the guaranteed minimum rate for restoring a lost replica.
+        REBUILD: like `MOVE`, but with the guaranteed minimum rate for restoring a lost replica.
     """
 
     NONE = 0
     REPAIR = 1
     MOVE = 2
-    REFILL = 3
+    REBUILD = 3
 
 
 @request(210, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)

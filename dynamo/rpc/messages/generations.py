@@ -18,10 +18,10 @@ class GenerationsStored(Reply):
 class StoreGenerations(Request[GenerationsStored]):
     """Asks a node to store the generation numbers of buckets, which each flush raises.
 
-    `facts` holds them, encoded as for gossip.
+    `gossip_records` holds them, encoded as for gossip.
     """
 
-    facts: Items[bytes]
+    gossip_records: Items[bytes]
     epoch: int
 
 

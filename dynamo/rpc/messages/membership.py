@@ -45,7 +45,7 @@ class ReportLineage(Request[Done]):
 
 @reply(67)
 class GossipDigest(Reply):
-    """The names and hashes of all the peer's gossiped records.
+    """The names and hashes of all the peer's gossip records.
 
     Both lists are empty if the offer's `view_hash` shows that the two nodes know the same.
     """
@@ -56,7 +56,7 @@ class GossipDigest(Reply):
 
 @reply(245)
 class GossipGroups(Reply):
-    """Describes groups of gossiped records (`core/cluster/fact_groups.py`).
+    """Describes groups of gossip records (`core/cluster/gossip_record_groups.py`).
 
     Attributes:
         children: for each requested group, the fingerprints of its subgroups. The list is empty if
@@ -87,33 +87,33 @@ class GossipCompare(Request[GossipGroups]):
     5, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, has_large_reply=True
 )
 class GossipOffer(Request[GossipDigest | GossipGroups]):
-    """Starts push-pull gossip with one hash of all cluster metadata (facts) that the sender has."""
+    """Starts push-pull gossip with one hash of all gossip records that the sender has."""
 
     view_hash: bytes
 
 
 @reply(68)
-class GossipFacts(Reply):
-    """The requested gossiped records, in order, up to the message size limit."""
+class GossipRecords(Reply):
+    """The requested gossip records, in order, up to the message size limit."""
 
-    facts: Items[bytes]
+    gossip_records: Items[bytes]
 
 
 @request(
     6, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, has_large_reply=True
 )
-class GossipExchange(Request[GossipFacts]):
-    """Sends gossiped records that the peer lacks, and requests others.
+class GossipExchange(Request[GossipRecords]):
+    """Sends gossip records that the peer lacks, and requests others.
 
-    Repeated until both fact registries are equal, as one message holds only a limited batch of
-    facts (`core/cluster/facts.py`).
+    Repeated until both record registries are equal, as one message holds only a limited batch of
+    records (`core/cluster/gossip_records.py`).
 
     Attributes:
-        facts: encoded facts.
-        wanted: names of the facts asked for.
+        gossip_records: encoded records.
+        wanted: names of the records asked for.
     """
 
-    facts: Items[bytes]
+    gossip_records: Items[bytes]
     wanted: Items[bytes]
 
 
@@ -122,12 +122,12 @@ class BucketTypeReply(Reply):
     """The bucket type as a node knows it, and the members it knows at that moment.
 
     Attributes:
-        fact: the node's newest version of the bucket type, encoded as for gossip. If it equals the
-            one in the request, it is on the node's disk.
+        gossip_record: the node's newest version of the bucket type, encoded as for gossip. If it
+            equals the one in the request, it is on the node's disk.
         members: all nodes that are not removed, each as the name of its gossiped member record.
     """
 
-    fact: bytes
+    gossip_record: bytes
     members: Items[bytes]
 
 
@@ -136,10 +136,10 @@ class StoreBucketType(Request[BucketTypeReply]):
     """Asks the peer to store this bucket type on its disk.
 
     Attributes:
-        fact: encoded fact.
+        gossip_record: encoded gossip record.
     """
 
-    fact: bytes
+    gossip_record: bytes
 
 
 @reply(301)

@@ -8,10 +8,10 @@ class LearnPlacement(Request[Done]):
     """Sends the peer a placement. Answered once the peer uses that placement or a newer one.
 
     Attributes:
-        fact: the placement, encoded as for gossip.
+        gossip_record: the placement, encoded as for gossip.
     """
 
-    fact: bytes
+    gossip_record: bytes
 
 
 @reply(84)
@@ -19,10 +19,10 @@ class PlacementReply(Reply):
     """The placement that a node uses.
 
     Attributes:
-        fact: the placement, encoded as for gossip; b"" if it has none.
+        gossip_record: the placement, encoded as for gossip; b"" if it has none.
     """
 
-    fact: bytes
+    gossip_record: bytes
 
 
 @request(
@@ -87,11 +87,11 @@ class ReadPlan(Request[PlanReply]):
 
 @reply(86)
 class ProgressReply(Reply):
-    """A node's progress in the current move of partitions: an encoded `MoveProgress`."""
+    """A node's progress in the current rebalance of partitions: an encoded `RebalanceProgress`."""
 
     progress: bytes
 
 
 @request(25, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True)
 class ReadProgress(Request[ProgressReply]):
-    """Asks for the peer's progress in the current move of partitions."""
+    """Asks for the peer's progress in the current rebalance of partitions."""

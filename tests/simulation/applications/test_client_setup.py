@@ -65,7 +65,9 @@ def test_ensure_bucket_type_propagates_activation_before_returning():
         async with Client(url("n1")) as client:
             await client.create_bucket_type("t", {"n_val": 2})
         node = world.node("n1")
-        node.view.merge_fact(node.properties.type_activation_fact(b"t", node.view.me))
+        node.view.merge_gossip_record(
+            node.properties.type_activation_gossip_record(b"t", node.view.me)
+        )
         await ensure("n1", {"n_val": 2})
         assert n_vals(world) == {2}
 

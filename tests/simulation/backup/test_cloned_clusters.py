@@ -130,7 +130,7 @@ def test_detached_clone_is_independent_of_original_cluster(seed: int, *, at_work
 @pytest.mark.slow
 @pytest.mark.parametrize("down", [None, "n2"])
 def test_new_node_of_detached_clone_does_not_join_original(down: str | None) -> None:
-    """The copy of n3 does not run, so the newcomer hears of n3 where the original has it."""
+    """The copy of n3 does not run, so the joining replica hears of n3 where the original has it."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -145,12 +145,12 @@ def test_new_node_of_detached_clone_does_not_join_original(down: str | None) -> 
             if node == "n2":
                 world.crash(twins[1])
                 world.wipe(twins[1])
-            newcomer = twins[1] if node == "n2" else world.add_duplicate_node(node)
-            world.machines[newcomer].seeds = {NodeId("n1"): twins[0]}
-            await world.start(newcomer)
-            await until(lambda at=newcomer: world.machines[at].is_serving, within_s=30)
+            joining_replica = twins[1] if node == "n2" else world.add_duplicate_node(node)
+            world.machines[joining_replica].seeds = {NodeId("n1"): twins[0]}
+            await world.start(joining_replica)
+            await until(lambda at=joining_replica: world.machines[at].is_serving, within_s=30)
             await asyncio.sleep(30)
-            assert "n3" not in world.node(newcomer).links.peers.connected_peers
+            assert "n3" not in world.node(joining_replica).links.peers.connected_peers
         assert {host for host, _ in known(world, "n3").values()} == set(NAMES)
         assert not world.node("n3").reports.own.duplicate_node_ids()
 

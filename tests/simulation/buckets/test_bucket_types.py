@@ -10,7 +10,7 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World, WorldOptions, until
-from dynamo.core.cluster.facts import encode_fact
+from dynamo.core.cluster.gossip_records import encode_gossip_record
 from dynamo.core.ids import Address, Bucket, NodeId
 from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown
 from dynamo.node.node import Node
@@ -40,7 +40,9 @@ async def activate(world: World, at: str, *, name: bytes = NAME) -> bool:
 async def create_unheard(world: World, at: str, *, name: bytes = NAME) -> None:
     """Create a type at a node that can tell nobody before it asks for confirmations."""
     node = world.node(at)
-    node.view.merge_fact(node.properties.type_creation_fact(name, {"n_val": 1}, node.view.me))
+    node.view.merge_gossip_record(
+        node.properties.type_creation_gossip_record(name, {"n_val": 1}, node.view.me)
+    )
 
 
 def uses(node: Node) -> int | None:
@@ -158,10 +160,12 @@ def test_partition_blocks_activation() -> None:
 def test_type_confirmation_survives_power_loss(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        fact = world.node("n1").properties.type_creation_fact(NAME, {}, NodeId("n1"))
+        gossip_record = world.node("n1").properties.type_creation_gossip_record(
+            NAME, {}, NodeId("n1")
+        )
         for name in world.names[:3]:
             world.crash(name)
-        asked, replies = StoreBucketType(encode_fact(fact)), list[Reply]()
+        asked, replies = StoreBucketType(encode_gossip_record(gossip_record)), list[Reply]()
         await world.call(
             "n4", lambda node: node.bucket_types.store_and_confirm_type(asked, replies.append)
         )
@@ -182,7 +186,7 @@ def test_member_known_only_to_a_peer_blocks_activation() -> None:
         record = world.node("n4").view.my_record
         assert record is not None
         stranger = replace(record, node_id=NodeId("n9"), rpc=Address("nowhere", 1), tokens=())
-        world.node("n2").view.merge_fact(stranger.to_fact())
+        world.node("n2").view.merge_gossip_record(stranger.to_gossip_record())
         with pytest.raises(BadRequest, match=r"some nodes have not confirmed it\. n9: "):
             await activate(world, "n1")
 
@@ -409,10 +413,12 @@ def test_activation_fails_if_peer_activated_different_definition() -> None:
         await until(lambda: knows(other) == 3, within_s=5)
         activating = asyncio.create_task(activate(world, "n1"))
         await asyncio.sleep(0.004)
-        other.view.merge_fact(
-            other.properties.type_creation_fact(NAME, {"n_val": 1}, other.view.me)
+        other.view.merge_gossip_record(
+            other.properties.type_creation_gossip_record(NAME, {"n_val": 1}, other.view.me)
         )
-        node.view.merge_fact(other.properties.type_activation_fact(NAME, other.view.me))
+        node.view.merge_gossip_record(
+            other.properties.type_activation_gossip_record(NAME, other.view.me)
+        )
         with pytest.raises(BadRequest, match="already active with different properties"):
             await activating
         assert not await activate(world, "n1")

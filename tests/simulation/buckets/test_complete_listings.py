@@ -8,7 +8,7 @@ from itertools import combinations
 import pytest
 
 from chaos.simulation.world import WorldOptions, until
-from dynamo.commands.moves_printing import print_move_status
+from dynamo.commands.rebalance_printing import print_rebalance_status
 from dynamo.core.ids import Bucket
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest
@@ -270,7 +270,7 @@ def test_status_names_the_command_that_unblocks_an_increase_of_n_val(nodes, caps
         await set_n_val(world, 2)
         world.crash("n3")
         await set_n_val(world, 3)
-        print_move_status(await world.call("n1", lambda node: node.reports.moves.get()))
+        print_rebalance_status(await world.call("n1", lambda node: node.reports.moves.get()))
         advice = capsys.readouterr().out
         assert ("dynamo remove n3" in advice) == (nodes == 3) != ("--dead n3" in advice)
         if nodes == 3:

@@ -475,9 +475,9 @@ def test_transaction_on_a_closing_type_fails_without_effect():
     @story()
     async def _(world):
         await create_type({"consistent": True})
-        closing = world.node("n1").properties.type_closing_fact(b"made")
+        closing = world.node("n1").properties.type_closing_gossip_record(b"made")
         for node in world.running_nodes():
-            node.view.merge_fact(closing)
+            node.view.merge_gossip_record(closing)
         response = await N1.transact(put("a", "1"), {**put("b", "1"), "type": "made"})
         assert (response.status, response.headers["x-dynamo-definite"]) == (503, "true")
         assert await N2.values("a") == [None]

@@ -171,7 +171,7 @@ def test_flush_rejects_only_earlier_writes(key, fault):
         if fault == "missed":  # the third node learns of the flush only through the write
             flushed = Generation(encode_bucket(Bucket(*key[:2])), era=0, number=1)
             for node in first, second:
-                world.node(node).view.merge_fact(flushed.to_fact())
+                world.node(node).view.merge_gossip_record(flushed.to_gossip_record())
         else:
             await flush(world, first, key)
         if fault == "restart":

@@ -60,7 +60,7 @@ def write(world, at, key, quorum):
 def close(world, at):
     """Leave a node as a removal does that is interrupted after its first step."""
     node = world.node(at)
-    node.view.merge_fact(node.properties.type_closing_fact(NAME))
+    node.view.merge_gossip_record(node.properties.type_closing_gossip_record(NAME))
 
 
 DEFINITIONS = {

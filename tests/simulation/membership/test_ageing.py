@@ -28,7 +28,7 @@ def daily(day):
 
 
 def agree(world):
-    return len({frozenset(node.view.facts) for node in world.running_nodes()}) == 1
+    return len({frozenset(node.view.gossip_records) for node in world.running_nodes()}) == 1
 
 
 async def use_buckets(world, days):
@@ -78,7 +78,9 @@ def test_history_does_not_multiply_the_cost_of_changes_and_restarts(monkeypatch)
         view = world.node(world.names[0]).view
 
         async def change(_node):
-            view.merge_fact(view.properties.change_fact(SETTINGS, {"note": len(sent)}, view.me))
+            view.merge_gossip_record(
+                view.properties.change_gossip_record(SETTINGS, {"note": len(sent)}, view.me)
+            )
 
         for _ in range(5):
             await world.call(view.me, change)
@@ -118,14 +120,16 @@ def test_one_exchange_reconciles_long_histories_in_both_directions(monkeypatch):
 
             async def learn(node, days=days):
                 for day in days:
-                    node.view.merge_fact(
-                        Generation(encode_bucket(daily(day)), 0, len(days)).to_fact()
+                    node.view.merge_gossip_record(
+                        Generation(encode_bucket(daily(day)), 0, len(days)).to_gossip_record()
                     )
 
             await world.call(name, learn)
         await world.call("n1", lambda node: node.links.gossip.exchange("n2"))
         assert agree(world)
-        assert world.node("n1").view.facts.hash == world.node("n2").view.facts.hash
+        assert (
+            world.node("n1").view.gossip_records.hash == world.node("n2").view.gossip_records.hash
+        )
 
     in_world(1, replace(THREE, nodes=2), scenario)
 

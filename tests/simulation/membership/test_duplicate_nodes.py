@@ -7,7 +7,7 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import RPC_PORT, World, WorldOptions, until
 from dynamo.core.ids import Address, NodeId
-from dynamo.node.placement.move_driver import MoveDriver
+from dynamo.node.placement.rebalance_driver import RebalanceDriver
 from tests.search import sized
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
@@ -100,7 +100,7 @@ def test_only_duplicate_node_with_registered_disk_serves_after_partition_heals()
 
 @pytest.mark.slow
 def test_unresolved_duplicate_nodes_are_reported_and_back_off(monkeypatch) -> None:
-    monkeypatch.setattr(MoveDriver, "_has_turn", lambda *_: False)
+    monkeypatch.setattr(RebalanceDriver, "_has_turn", lambda *_: False)
 
     async def scenario(world: World) -> None:
         twin = await both_join(world)

@@ -15,9 +15,9 @@ NOTICED_S = 3.0
 """The time within which a failure or recovery is detected, with the default settings."""
 
 
-def everybody_thinks(world: World, of: str, opinion: str) -> Callable[[], bool]:
+def everybody_thinks(world: World, of: str, peer_status: str) -> Callable[[], bool]:
     return lambda: all(
-        world.peer_status(node.view.me, of) == opinion
+        world.peer_status(node.view.me, of) == peer_status
         for node in world.running_nodes()
         if node.view.me != of
     )

@@ -38,12 +38,12 @@ def test_foreign_node_at_member_address_is_ignored(same_instant):
         await world.start_all()
         await put(world, "n1", KEY, "live", W3)
         other = await other_cluster(world, [KEY])
-        facts = world.node("n1").view.facts.hash
+        gossip_records = world.node("n1").view.gossip_records.hash
         world.crash("n3")
         await other.start("n3")
         await change_a_property(other, "n3")
         await asyncio.sleep(5)
-        assert world.node("n1").view.facts.hash == facts
+        assert world.node("n1").view.gossip_records.hash == gossip_records
         assert seen_in(await get(world, "n1", KEY, R2)).values == {"live"}
         assert world.node("n1").gate.nodes_of_other_clusters == ["n3"]
         world.crash("n2")
@@ -71,14 +71,14 @@ def test_founder_joins_another_cluster_only_if_empty(holds):
         elif holds == "a property":
             await change_a_property(world, "n4")
         await world.stop("n4")
-        machine.seeds, facts = seeds, world.node("n1").view.facts.hash
+        machine.seeds, gossip_records = seeds, world.node("n1").view.gossip_records.hash
         await world.start("n4")
         if holds == "nothing":
             await until(lambda: "n4" in world.node("n1").ring.nodes, within_s=10)
             return
         await until(lambda: machine.gave_up, within_s=5)
         assert "empty data directory" in machine.gave_up
-        assert world.node("n1").view.facts.hash == facts
+        assert world.node("n1").view.gossip_records.hash == gossip_records
 
     in_world(1, SMALL, scenario)
 
@@ -189,7 +189,7 @@ def test_new_node_at_member_address_does_not_join_the_members(seeds):
         await put(world, "n1", KEY, "live", W3)
         await world.stop("n3")
         own_disk = snapshot_of(world.machines["n3"])
-        facts = world.node("n1").view.facts.hash
+        gossip_records = world.node("n1").view.gossip_records.hash
         last_answer = world.node("n1").gate.answers.get("n3")
         world.wipe("n3")
         world.machines["n3"].seeds = seeds
@@ -197,7 +197,7 @@ def test_new_node_at_member_address_does_not_join_the_members(seeds):
         await asyncio.sleep(10)
         assert not world.node("n3").view.peers()
         assert not world.machines["n3"].gave_up
-        assert world.node("n1").view.facts.hash == facts
+        assert world.node("n1").view.gossip_records.hash == gossip_records
         assert world.node("n1").gate.answers.get("n3") is last_answer
         world.crash("n3")
         restore(world.machines["n3"], own_disk)

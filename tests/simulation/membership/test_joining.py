@@ -9,7 +9,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.buckets.property_registry import REGISTRY_BYTES_MAX
-from dynamo.core.cluster.facts import PIECE_BYTES_MAX, Fact, encode_fact
+from dynamo.core.cluster.gossip_records import PIECE_BYTES_MAX, GossipRecord, encode_gossip_record
 from dynamo.core.cluster.membership import INCARNATION_HEARD_MAX
 from dynamo.core.cluster.placement import NAME
 from dynamo.core.ids import Address, Bucket, NodeId
@@ -18,7 +18,7 @@ from dynamo.errors import BadRequest, NotReady, Overloaded
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import WriteResult
-from dynamo.rpc.messages.membership import GossipExchange, GossipFacts
+from dynamo.rpc.messages.membership import GossipExchange, GossipRecords
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.memory_engine import CommitFault
 from tests.simulation.support.asking import get, key_of, put, seen_in
@@ -148,14 +148,18 @@ def test_returning_node_with_stale_ring_does_not_lose_writes(seed: int) -> None:
     in_world(seed, WorldOptions(nodes=7), scenario)
 
 
-def hear(world: World, name: str, *, incarnation: int) -> Fact:
+def hear(world: World, name: str, *, incarnation: int) -> GossipRecord:
     """Gossip a false member record for n1 to a node."""
     node = world.node(name)
     record = node.view.membership.get(N1)
     assert record is not None
-    fact = replace(record, incarnation=incarnation, rpc=Address("nowhere", 1)).to_fact()
-    node.links.gossip.on_exchange(GossipExchange([encode_fact(fact)], []), NodeId("n3"))
-    return fact
+    gossip_record = replace(
+        record, incarnation=incarnation, rpc=Address("nowhere", 1)
+    ).to_gossip_record()
+    node.links.gossip.on_exchange(
+        GossipExchange([encode_gossip_record(gossip_record)], []), NodeId("n3")
+    )
+    return gossip_record
 
 
 @pytest.mark.slow
@@ -190,8 +194,8 @@ def test_gossip_rejects_record_whose_incarnation_cannot_be_superseded(name: str)
     async def scenario(world: World) -> None:
         await world.start_all()
         before = rings(world)
-        fact = hear(world, name, incarnation=INCARNATION_HEARD_MAX)
-        assert world.node(name).view.facts.get(fact.name) != fact
+        gossip_record = hear(world, name, incarnation=INCARNATION_HEARD_MAX)
+        assert world.node(name).view.gossip_records.get(gossip_record.name) != gossip_record
         assert rings(world) == before
 
     in_world(1, FIVE, scenario)
@@ -248,16 +252,18 @@ def test_cluster_restarts_after_settings_change_on_all_nodes(seed: int) -> None:
     in_world(seed, WorldOptions(nodes=3, partitions=32), scenario)
 
 
-# -- many facts ----------------------------------------------------------------------------------
+# -- many gossip records ---------------------------------------------------------------------------
 
 BUCKETS = [Bucket(b"default", b"b%d" % number) for number in range(100)]
 
 
-def make_many_facts(node: Node) -> None:
+def make_many_gossip_records(node: Node) -> None:
     """Create about a dozen gossip batches of bucket properties on the node."""
     for bucket in BUCKETS:
         changes = {"n_val": 1, "foo": "x" * 60_000}
-        node.view.merge_fact(node.properties.change_fact(bucket, changes, node.view.me))
+        node.view.merge_gossip_record(
+            node.properties.change_gossip_record(bucket, changes, node.view.me)
+        )
 
 
 def knows_all(node: Node) -> bool:
@@ -272,7 +278,7 @@ class Pieces:
     """Limits and records the gossip batches that nodes accept.
 
     Attributes:
-        left: how many more batches with more than one fact are accepted.
+        left: how many more batches with more than one gossip record are accepted.
         sizes_bytes: the size of each reply.
     """
 
@@ -285,13 +291,13 @@ def pieces(monkeypatch: pytest.MonkeyPatch) -> Pieces:
     allowed = Pieces(left=1_000_000)
     right = Gossip.on_exchange
 
-    def on_exchange(gossip: Gossip, exchange: GossipExchange, peer: NodeId) -> GossipFacts:
-        if exchange.wanted or len(exchange.facts) > 1:
+    def on_exchange(gossip: Gossip, exchange: GossipExchange, peer: NodeId) -> GossipRecords:
+        if exchange.wanted or len(exchange.gossip_records) > 1:
             if not allowed.left:
                 raise NotReady("not now")
             allowed.left -= 1
         answer = right(gossip, exchange, peer)
-        allowed.sizes_bytes.append(sum(map(len, answer.facts)))
+        allowed.sizes_bytes.append(sum(map(len, answer.gossip_records)))
         return answer
 
     monkeypatch.setattr(Gossip, "on_exchange", on_exchange)
@@ -311,7 +317,7 @@ def test_node_does_not_serve_until_it_has_all_gossiped_records(
             world.crash("n4")
         if kind == "an empty disk":
             world.wipe("n4")
-        make_many_facts(world.node("n1"))
+        make_many_gossip_records(world.node("n1"))
         await until(lambda: all(map(knows_all, world.running_nodes())), within_s=10)
         assert len(world.view_hashes()) == 1
         pieces.left = 3
@@ -342,7 +348,7 @@ def test_node_with_incomplete_gossip_state_serves_when_no_peer_is_reachable(
     async def scenario(world: World) -> None:
         await world.start_all()
         world.crash("n3")
-        make_many_facts(world.node("n1"))
+        make_many_gossip_records(world.node("n1"))
         pieces.left = 3
         await world.start("n3")
         await until(lambda: pieces.left == 0, within_s=10)
@@ -370,17 +376,19 @@ def test_gossip_converges_when_merged_properties_exceed_size_limit(seed: int) ->
             for number in range(400):
                 bucket = Bucket(b"default", b"%s/%d" % (name.encode(), number))
                 try:
-                    fact = node.properties.change_fact(bucket, {"foo": "x" * 60_000}, node.view.me)
+                    gossip_record = node.properties.change_gossip_record(
+                        bucket, {"foo": "x" * 60_000}, node.view.me
+                    )
                 except BadRequest:
                     break
-                node.view.merge_fact(fact)
+                node.view.merge_gossip_record(gossip_record)
             assert number > 200
         world.network.heal_all()
         await world.wait_until_healthy(within_s=60)
         for node in world.running_nodes():
             assert node.properties.size_bytes > 1.9 * REGISTRY_BYTES_MAX
             with pytest.raises(BadRequest, match="total size"):
-                node.properties.change_fact(BUCKETS[0], {"n_val": 1}, node.view.me)
+                node.properties.change_gossip_record(BUCKETS[0], {"n_val": 1}, node.view.me)
 
     in_world(seed, WorldOptions(nodes=3), scenario)
 
@@ -388,14 +396,17 @@ def test_gossip_converges_when_merged_properties_exceed_size_limit(seed: int) ->
 def test_oversized_gossip_batch_is_rejected() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        make_many_facts(world.node("n1"))
-        facts = [encode_fact(fact) for fact in world.node("n1").view.facts]
-        before = world.node("n2").view.facts.hash
+        make_many_gossip_records(world.node("n1"))
+        gossip_records = [
+            encode_gossip_record(gossip_record)
+            for gossip_record in world.node("n1").view.gossip_records
+        ]
+        before = world.node("n2").view.gossip_records.hash
         with pytest.raises(BadRequest, match="limit of 256 records or 524288 bytes"):
-            world.node("n2").links.gossip.on_exchange(GossipExchange(facts, []), N1)
+            world.node("n2").links.gossip.on_exchange(GossipExchange(gossip_records, []), N1)
         with pytest.raises(BadRequest, match="exceeds the limit"):
             world.node("n2").links.gossip.on_exchange(GossipExchange([], [b"p"] * 257), N1)
-        assert world.node("n2").view.facts.hash == before
+        assert world.node("n2").view.gossip_records.hash == before
 
     in_world(1, WorldOptions(nodes=3), scenario)
 
@@ -439,7 +450,7 @@ def test_founder_with_overloaded_disk_founds_only_one_cluster(nodes: int) -> Non
         def refuse_placements(batch, on_commit):
             if not any(operation.key.endswith(NAME) for operation in batch):
                 return commit(batch, on_commit)
-            founded.add(founder.view.facts.get(NAME))
+            founded.add(founder.view.gossip_records.get(NAME))
             raise Overloaded("the queue is full")
 
         engine.commit = refuse_placements
@@ -449,7 +460,7 @@ def test_founder_with_overloaded_disk_founds_only_one_cluster(nodes: int) -> Non
         assert not founder.is_serving
         engine.commit = commit
         await world.wait_until_healthy()
-        assert founded == {founder.view.placement.to_fact()}
+        assert founded == {founder.view.placement.to_gossip_record()}
 
     in_world(1, WorldOptions(nodes=nodes, seeds=nodes), scenario)
 

@@ -97,7 +97,7 @@ def test_removed_node_rejects_writes_from_unaware_peers() -> None:
         state = encode_siblings(EMPTY.write(Actor(b"actor--a"), value, {}, 0))
 
         async def write(node: Node) -> Reply:
-            removed.view.merge_fact(record.as_removed().to_fact())
+            removed.view.merge_gossip_record(record.as_removed().to_gossip_record())
             assert not removed.is_serving
             return await call(node.dispatch.send, N3, ReplicaPut(key, state, ""), 2.0)
 
@@ -121,7 +121,7 @@ def test_peers_reject_requests_from_unaware_removed_node(is_write) -> None:
         )
 
         async def ask(node: Node) -> Reply:
-            there.view.merge_fact(record.as_removed().to_fact())
+            there.view.merge_gossip_record(record.as_removed().to_gossip_record())
             request = ReplicaPut(key, state, "") if is_write else ReadStates([key])
             return await call(node.dispatch.send, N1, request, 2.0)
 

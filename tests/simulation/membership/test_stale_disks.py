@@ -14,7 +14,7 @@ from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError, QuorumError, StorageError
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.disk.lineage import detached_lineage
-from tests.planted import move_bugs
+from tests.planted import rebalance_bugs
 from tests.simulation.support.accidents import restore, snapshot_of, startup_refusal
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders
@@ -108,7 +108,7 @@ def test_old_disk_is_rebuilt_if_its_replacement_was_never_registered():
         with pytest.raises(QuorumError):  # n3's reply does not count
             await get(world, "n3", KEYS[0], R2)
         await world.heal_all()
-        await until(lambda: world.node("n3").stores.refill.has_all_data, within_s=30)
+        await until(lambda: world.node("n3").stores.rebuild.has_all_data, within_s=30)
 
     in_world(1, THREE, scenario)
 
@@ -146,7 +146,7 @@ def test_disk_snapshot_missing_a_vote_does_not_cause_conflicting_placements():
         return any(len(known) > 1 for known in world.placements.values())
 
     assert not in_world(1, THREE, forks)
-    with move_bugs.a_vote_needs_no_rollback_check():
+    with rebalance_bugs.a_vote_needs_no_rollback_check():
         assert in_world(1, THREE, forks)
 
 
@@ -180,7 +180,7 @@ def test_wiped_node_is_not_rebuilt_from_removed_node():
         assert await values(world, "n4", R1) == {"secret"}  # these reads must not repair n3
         await asyncio.sleep(3)
         world.network.heal_all()
-        await until(lambda: world.node("n3").stores.refill.has_all_data, within_s=30)
+        await until(lambda: world.node("n3").stores.rebuild.has_all_data, within_s=30)
         await until(lambda: world.peer_status("n1", "n3") == "up", within_s=5)
         assert not world.machines["n4"].is_serving
         assert not await values(world, "n1", replace(R2, r=3))

@@ -12,14 +12,14 @@ from dynamo.core.cluster.levels import (
     LEVEL_MAX,
     LEVEL_MIN,
     STOP_ALL_NODES,
-    level_fact,
+    level_gossip_record,
     require_level,
 )
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.health_summary import Severity
 from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
 from dynamo.node.calls import call
-from dynamo.node.membership.fact_store import fact_row
+from dynamo.node.membership.gossip_record_store import gossip_record_row
 from dynamo.rpc.messages.membership import PrepareLevel
 from tests.simulation.support.asking import get, put, seen_in
 from tests.simulation.support.scenario import in_world
@@ -301,7 +301,7 @@ def test_cluster_at_lowest_level_stores_its_level():
     async def scenario(world):
         await at_previous_level(world)
         for machine in world.machines.values():
-            row = fact_row(level_fact(LEVEL_MIN))
+            row = gossip_record_row(level_gossip_record(LEVEL_MIN))
             assert machine.engine.get(row.table, row.key) == row.value
 
     in_world(1, THREE, scenario)

@@ -18,13 +18,13 @@ def publish(world, name, make):
 
 
 def create(user):
-    return lambda registry: registry.creation_fact(
+    return lambda registry: registry.creation_gossip_record(
         user, b"1", UserChange(grant=[READ]), b"password"
     )
 
 
 def grant_write(user):
-    return lambda registry: registry.change_fact(user, UserChange(grant=[WRITE]), None)
+    return lambda registry: registry.change_gossip_record(user, UserChange(grant=[WRITE]), None)
 
 
 def test_user_changes_merge_after_partition_and_survive_restarts():
@@ -33,11 +33,15 @@ def test_user_changes_merge_after_partition_and_survive_restarts():
         for user in ("stays", "goes"):
             assert await publish(world, "n1", create(user)) == []
         world.crash("n3")
-        assert await publish(world, "n1", lambda registry: registry.removal_fact("goes")) == ["n3"]
+        assert await publish(
+            world, "n1", lambda registry: registry.removal_gossip_record("goes")
+        ) == ["n3"]
         await publish(
             world,
             "n1",
-            lambda registry: registry.change_fact("stays", UserChange(revoke=[READ]), None),
+            lambda registry: registry.change_gossip_record(
+                "stays", UserChange(revoke=[READ]), None
+            ),
         )
         for name in ("n1", "n2"):
             world.crash(name)

@@ -23,7 +23,7 @@ from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.rebalancing.waves import WAVE_COPIES_MIN
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest
-from dynamo.node.placement import move_driver
+from dynamo.node.placement import rebalance_driver
 from dynamo.settings.schema import NodeConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import copies_by_node, primaries
@@ -110,7 +110,9 @@ def test_rebalance_in_waves_does_not_hide_writes():
 
         await under_load(world, grow)
         assert is_held_by(world, *world.names)
-        placements = [decode_placement(fact) for [fact] in world.placements.values()]
+        placements = [
+            decode_placement(gossip_record) for [gossip_record] in world.placements.values()
+        ]
         assert max(len(placement.joint_replicas) for placement in placements) == WAVE_COPIES_MIN
         assert max(len(placement.targets) for placement in placements) > 2 * WAVE_COPIES_MIN
 
@@ -338,10 +340,10 @@ def test_rebuild_is_not_delayed_by_epoch_changes_during_rebalance():
         world.crash("n2")
         world.wipe("n2")
         await world.start("n2")
-        await until(lambda: world.node("n2").stores.refill.source_count_left == 1, within_s=300)
+        await until(lambda: world.node("n2").stores.rebuild.source_count_left == 1, within_s=300)
         await stuck_join(world)
         await world.start("n3")
-        await until(lambda: world.node("n2").stores.refill.has_all_data, within_s=30)
+        await until(lambda: world.node("n2").stores.rebuild.has_all_data, within_s=30)
 
     seldom = replace(ASKS, join="auto", anti_entropy_interval_s=100.0)
     in_world(1, WorldOptions(nodes=6, settings=seldom), scenario)
@@ -356,7 +358,7 @@ def test_rebalance_is_aborted_if_joining_node_stays_down(monkeypatch):
         await until(lambda: is_held_by(world, "n1", "n2", "n3"), within_s=30)
         assert (await status(world)).waiting == ["n4"]
 
-    monkeypatch.setattr(move_driver, "JOINER_AWAY_S_MAX", 15)
+    monkeypatch.setattr(rebalance_driver, "JOINER_AWAY_S_MAX", 15)
     in_world(1, WorldOptions(nodes=3), scenario)
 
 

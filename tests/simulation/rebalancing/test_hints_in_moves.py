@@ -30,7 +30,7 @@ def backlog():
 
 
 @contextmanager
-def unfinished_move():
+def unfinished_rebalance():
     """The new replicas take their copies, but the move goes on, as if for other partitions."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(IncomingPartitionCopier, "copied_partitions", property(lambda _copier: []))
@@ -56,7 +56,7 @@ async def write_to_stand_ins(world):
 )
 def test_hint_that_reaches_a_departing_primary_after_its_copy_is_read(count):
     async def scenario(world):
-        with unfinished_move():
+        with unfinished_rebalance():
             with backlog():
                 key = await write_to_stand_ins(world)
                 weights = dict.fromkeys(key.primaries[:count], 0)

@@ -21,8 +21,8 @@ from dynamo.core.rebalancing.next_placement import next_automatic_placement
 from dynamo.errors import DynamoError
 from dynamo.node.assembly import rebalancing
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.placement.move_driver import MoveDriver
-from tests.planted import move_bugs
+from dynamo.node.placement.rebalance_driver import RebalanceDriver
+from tests.planted import rebalance_bugs
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, primaries
@@ -59,7 +59,7 @@ def goes_wrong(story):
 
     with (
         replaced(rebalancing, "founding_placement", lambda _: founded),
-        replaced(MoveDriver, "_propose_due_placement", lambda _: nothing),
+        replaced(RebalanceDriver, "_propose_due_placement", lambda _: nothing),
     ):
         return in_world(1, EIGHT, scenario)
 
@@ -72,7 +72,7 @@ def check_found(bug, story):
 
 async def tell(world, placement, names):
     async def learn(node):
-        node.view.merge_fact(placement.to_fact())
+        node.view.merge_gossip_record(placement.to_gossip_record())
 
     for name in names:
         await world.call(name, learn)
@@ -116,7 +116,7 @@ def test_stale_node_misses_write_if_replicas_accept_old_epochs():
         await write(world, "n4")
         return await misses(world, SLEEPER)
 
-    check_found(move_bugs.replicas_do_not_refuse, story)
+    check_found(rebalance_bugs.replicas_do_not_refuse, story)
 
 
 @pytest.mark.slow
@@ -127,7 +127,7 @@ def test_read_misses_write_if_it_queries_only_old_replicas():
         await write(world, "n4")
         return await misses(world, SLEEPER)
 
-    check_found(move_bugs.reads_ask_only_the_old_set, story)
+    check_found(rebalance_bugs.reads_ask_only_the_old_set, story)
 
 
 @pytest.mark.slow
@@ -138,7 +138,7 @@ def test_read_misses_write_if_ownership_changes_before_transfer_completes():
         await move(world)
         return await misses(world, "n4")
 
-    check_found(move_bugs.the_switch_does_not_wait, story)
+    check_found(rebalance_bugs.the_switch_does_not_wait, story)
 
 
 @pytest.mark.slow
@@ -150,7 +150,7 @@ def test_write_is_missed_if_only_one_old_replica_is_compared():
         await move(world)
         return await misses(world, "n4")
 
-    check_found(move_bugs.only_one_old_replica_is_compared, story)
+    check_found(rebalance_bugs.only_one_old_replica_is_compared, story)
 
 
 @pytest.mark.slow
@@ -165,7 +165,7 @@ def test_old_replicas_serve_stale_data_after_restart_if_epoch_is_not_persisted()
         await until(lambda: world.node("n1").view.reachable >= set(OLD), within_s=10)
         return await misses(world, "n1")
 
-    check_found(move_bugs.the_stage_is_not_on_disk, story)
+    check_found(rebalance_bugs.the_stage_is_not_on_disk, story)
 
 
 @pytest.mark.slow
@@ -182,7 +182,7 @@ def test_write_is_missed_if_retry_keeps_acks_from_old_epoch():
             return False
         return await misses(world, "n5")
 
-    check_found(move_bugs.a_refused_write_keeps_its_answers, story)
+    check_found(rebalance_bugs.a_refused_write_keeps_its_answers, story)
 
 
 @pytest.mark.slow
@@ -192,7 +192,7 @@ def test_write_is_missed_if_replica_replies_without_learning_epoch():
         await write(world, "n1")
         return await misses(world, "n4")
 
-    check_found(move_bugs.a_replica_behind_answers_without_learning, story)
+    check_found(rebalance_bugs.a_replica_behind_answers_without_learning, story)
 
 
 @pytest.mark.slow
@@ -202,7 +202,7 @@ def test_write_is_missed_if_stand_ins_replace_rejecting_primaries():
         await write(world, "n1", sloppy=True)
         return await misses(world, "n4")
 
-    check_found(move_bugs.a_stand_in_replaces_a_refusal, story)
+    check_found(rebalance_bugs.a_stand_in_replaces_a_refusal, story)
 
 
 @pytest.mark.slow
@@ -219,8 +219,8 @@ def test_placements_diverge_if_voter_forgets_paxos_promise():
             await change_membership(world, MembershipChanges(weight={"n3": 2}), at="n3")
         return any(len(known) > 1 for known in world.placements.values())
 
-    with move_bugs.a_vote_needs_no_rollback_check():  # that check would mask the bug
-        check_found(move_bugs.a_promise_is_forgotten, story)
+    with rebalance_bugs.a_vote_needs_no_rollback_check():  # that check would mask the bug
+        check_found(rebalance_bugs.a_promise_is_forgotten, story)
 
 
 @pytest.mark.slow
@@ -244,5 +244,5 @@ def test_write_is_lost_if_leaving_node_exits_with_hints():
 
     options = WorldOptions(nodes=5, settings=NO_REPAIR)
     assert not in_world(1, options, is_lost)
-    with move_bugs.a_leaver_ends_with_hints():
+    with rebalance_bugs.a_leaver_ends_with_hints():
         assert in_world(1, options, is_lost)

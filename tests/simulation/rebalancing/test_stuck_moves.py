@@ -201,7 +201,7 @@ def test_rebuild_restores_all_keys_if_n_val_is_lowered_meanwhile():
         await set_n_val(world, 2)
         await world.start("n2")
         await until(lambda: world.machines["n2"].is_serving, within_s=30)
-        await until(lambda: world.node("n2").stores.refill.has_all_data, within_s=30)
+        await until(lambda: world.node("n2").stores.rebuild.has_all_data, within_s=30)
         assert all("n2" in holders(world, key) for key in KEYS)
 
     in_world(1, THREE, scenario)

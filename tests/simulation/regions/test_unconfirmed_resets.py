@@ -13,7 +13,7 @@ from dynamo.core.datatypes.operations import AddScores
 from dynamo.core.datatypes.versions import resets_of
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import encode_key
-from dynamo.core.regions import facts
+from dynamo.core.regions import gossip_records
 from dynamo.errors import NotReady
 from dynamo.features.regions.node.local_region import LocalRegion
 from tests.simulation.regions.globe import on_globe, redis
@@ -305,7 +305,7 @@ def test_removals_subtract_exactly_the_increments_they_saw(stalled, low_limits, 
 def test_random_histories_lose_increments_if_confirmation_is_assumed(
     monkeypatch, stalled, low_limits
 ):
-    monkeypatch.setattr(facts, "confirmed_by_all_ms", lambda _, at_ms: at_ms - 1)
+    monkeypatch.setattr(gossip_records, "confirmed_by_all_ms", lambda _, at_ms: at_ms - 1)
     with pytest.raises(AssertionError, match="had not seen"):  # noqa: PT012
         for seed in range(6):
             run_random_history(seed, stalled)

@@ -144,7 +144,7 @@ def test_wiped_replica_is_restored_without_reads_or_hints(seed: int) -> None:
         await world.start_all()
         await healed(world, names)
         await until(
-            lambda: world.node("n2").stores.refill.has_all_data, within_s=5
+            lambda: world.node("n2").stores.rebuild.has_all_data, within_s=5
         )  # only then do its replies count
         counters = world.node("n2").stats.counters
         assert counters.exchange_keys_pulled + counters.vnode_puts >= len(names)

@@ -7,14 +7,14 @@ from unittest.mock import Mock
 import pytest
 
 from chaos.simulation.world import WorldOptions
-from dynamo.node.membership import refill
+from dynamo.node.membership import rebuild
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
 
 def test_only_a_wiped_node_warns_that_it_is_not_rebuilt(monkeypatch):
-    monkeypatch.setattr(refill, "log", log := Mock())
+    monkeypatch.setattr(rebuild, "log", log := Mock())
 
     async def scenario(world):
         await world.start_all()

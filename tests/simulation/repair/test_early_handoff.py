@@ -133,10 +133,10 @@ def test_hint_is_requested_again_after_the_placement_has_changed(monkeypatch):
         # A new announcement would also make the replicas ask again, but it may come too late.
         monkeypatch.setattr(HintAnnouncer, "_update", lambda *_: None)
         placement = key.world.node(key.primaries[0]).view.placement
-        fact = replace(placement, epoch=placement.epoch + 1).to_fact()
+        record = replace(placement, epoch=placement.epoch + 1).to_gossip_record()
 
         async def move(node):
-            node.view.merge_fact(fact)
+            node.view.merge_gossip_record(record)
 
         for name in key.world.names:
             await key.world.call(name, move)

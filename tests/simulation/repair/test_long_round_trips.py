@@ -83,7 +83,7 @@ def run_repair(repair, count, value_bytes, *, bytes_per_s=BYTES_PER_S, round_tri
         def is_repaired():
             while left and world.machines["n3"].is_serving and has(world, left[-1]):
                 left.pop()
-            return not left and world.node("n3").stores.refill.has_all_data
+            return not left and world.node("n3").stores.rebuild.has_all_data
 
         await until(is_repaired, within_s=600, every_s=0.25)
         return world.loop.time() - began_s, size_bytes

@@ -50,7 +50,7 @@ def test_wiped_node_does_not_count_towards_read_quorum(before):
             with pytest.raises(QuorumError):
                 await get(world, name, KEY, R2)
         await world.start(keeper)
-        await until(lambda: world.node(wiped).stores.refill.has_all_data, within_s=60.0)
+        await until(lambda: world.node(wiped).stores.rebuild.has_all_data, within_s=60.0)
         for name in world.names:
             assert seen_in(await get(world, name, KEY, R2)).values == {"v"}
 
@@ -80,7 +80,7 @@ def test_missing_key_reads_as_not_found_after_rebuild():
         world.wipe(wiped)
         await world.start_all()
         all_three = ReadQuorum(n=3, r=3, sloppy=False)
-        await until(lambda: world.node(wiped).stores.refill.has_all_data, within_s=60.0)
+        await until(lambda: world.node(wiped).stores.rebuild.has_all_data, within_s=60.0)
         assert seen_in(await get(world, others[0], KEY, all_three)).values == frozenset()
 
     in_world(1, WorldOptions(nodes=3), scenario)
@@ -96,13 +96,13 @@ def test_pending_rebuild_survives_restart():
         world.crash(keeper)
         await world.start(wiped)
         await asyncio.sleep(15)
-        assert not world.node(wiped).stores.refill.has_all_data
+        assert not world.node(wiped).stores.rebuild.has_all_data
         await world.stop(wiped)
         await world.start(wiped)
         await asyncio.sleep(15)
-        assert not world.node(wiped).stores.refill.has_all_data
+        assert not world.node(wiped).stores.rebuild.has_all_data
         await world.start(keeper)
-        await until(lambda: world.node(wiped).stores.refill.has_all_data, within_s=60.0)
+        await until(lambda: world.node(wiped).stores.rebuild.has_all_data, within_s=60.0)
 
     in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
 
@@ -110,10 +110,10 @@ def test_pending_rebuild_survives_restart():
 def test_new_and_restarted_nodes_do_not_need_rebuild():
     async def scenario(world):
         await world.start_all()
-        assert all(node.stores.refill.has_all_data for node in world.running_nodes())
+        assert all(node.stores.rebuild.has_all_data for node in world.running_nodes())
         world.crash("n2")
         await world.start_all()
-        assert all(node.stores.refill.has_all_data for node in world.running_nodes())
+        assert all(node.stores.rebuild.has_all_data for node in world.running_nodes())
 
     in_world(1, WorldOptions(nodes=3), scenario)
 

@@ -91,7 +91,7 @@ def test_all_nodes_stay_named_if_links_are_so_slow_that_only_coordinators_serve_
 def test_rebuilding_node_fails_readiness_only_if_a_peer_has_its_data():
     async def scenario(world):
         await world.start_all()
-        world.crash("n1")  # so no refill can end
+        world.crash("n1")  # so no rebuild can end
         for name, expected, sentinels in ("n2", "3", ["3", "3"]), ("n3", "23", ["2", "3"]):
             world.crash(name)
             world.wipe(name)

@@ -382,7 +382,7 @@ async def exhaust_disks_as_a_placement_arrives(world, names):
     for name in names:
         exhausted_disk(world, name)
     for node in world.running_nodes():
-        node.view.merge_fact(replace(known, epoch=known.epoch + 1).to_fact())
+        node.view.merge_gossip_record(replace(known, epoch=known.epoch + 1).to_gossip_record())
     await asyncio.sleep(1)
     await asyncio.gather(*(send(world, "n2", f"GET k{number}") for number in range(16)))
     await asyncio.sleep(5)
@@ -476,12 +476,12 @@ def test_new_replica_and_stand_in_accept_write_when_last_old_primary_hangs():
             within_s=60,
             every_s=0.001,
         )
-        newcomer = primaries(world.node("n1"), KEY)[-1]
+        joining_replica = primaries(world.node("n1"), KEY)[-1]
         for name in old[:2]:
             world.crash(name)
         hung_read_under_way(world, old[2])
         await asyncio.sleep(10)
-        await put(world, newcomer, KEY, "y", WriteQuorum(n=3, w=2))
+        await put(world, joining_replica, KEY, "y", WriteQuorum(n=3, w=2))
 
     in_world(1, COLD, scenario)
 

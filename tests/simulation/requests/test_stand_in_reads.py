@@ -10,7 +10,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.quorums.replication import Replication
 from dynamo.features.redis.api.databases import DATABASES
-from dynamo.node.membership.refill import RefillTracker
+from dynamo.node.membership.rebuild import RebuildTracker
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.delete import DeleteResult
 from tests.planted.replacing import replaced
@@ -45,7 +45,7 @@ async def delete(world: World, at: str) -> DeleteResult:
 
 
 def rebuilds_never_finish():
-    return replaced(RefillTracker, "wait_for_sources", lambda _: lambda _: asyncio.Event().wait())
+    return replaced(RebuildTracker, "wait_for_sources", lambda _: lambda _: asyncio.Event().wait())
 
 
 def test_read_without_reachable_primaries_misses_key_and_reports_zero_primaries() -> None:
@@ -96,7 +96,7 @@ def test_rebuilding_primary_is_not_counted_as_reached() -> None:
         world.wipe(wiped)
         await world.start(wiped)
         await asyncio.sleep(3 * NOTICED_S)
-        assert not world.node(wiped).stores.refill.has_all_data
+        assert not world.node(wiped).stores.rebuild.has_all_data
         for name in sorted({*world.names} - {*keepers}):
             assert await read(world, name) == (False, 0)
 

@@ -19,7 +19,7 @@ from tests.simulation.support.stalls import Stalls
 SETTLED_S = 5.0
 """For nodes to notice a fault or its end, and for contested claims to be decided."""
 
-REFILLED_S = 30.0
+REBUILT_S = 30.0
 """For a node that has lost its disk to count again."""
 
 CLOCK_ERROR_MS_MAX = 1000
@@ -121,7 +121,7 @@ class Service:
             or machine.is_paused
             or machine.is_sick
             or machine.disk.full
-            or machine.lost_s > now_s - REFILLED_S
+            or machine.lost_s > now_s - REBUILT_S
             or abs(machine.skew_ms - skew_ms) > CLOCK_ERROR_MS_MAX
         }
 

@@ -135,7 +135,7 @@ def test_hidden_writes_from_network_partition_are_counted_once_per_key():
         world.wipe(first)
         before = counted(world)
         await world.start(first)
-        await until(lambda: world.node(first).stores.refill.has_all_data, within_s=120)
+        await until(lambda: world.node(first).stores.rebuild.has_all_data, within_s=120)
         await heal_and_read(world, keys)
         assert counted(world) == before
 

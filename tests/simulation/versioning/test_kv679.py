@@ -64,7 +64,7 @@ def test_dataloss_wiped_coordinator_does_not_lose_blind_writes() -> None:
         world.wipe(coordinator)
         await world.start_all()
         await put(world, coordinator, KEY, "d", ALL)
-        await until(lambda: world.node(coordinator).stores.refill.has_all_data, within_s=60)
+        await until(lambda: world.node(coordinator).stores.rebuild.has_all_data, within_s=60)
         for name in (coordinator, *others):
             assert await values(world, name) == {"a", "b", "c", "d"}
 

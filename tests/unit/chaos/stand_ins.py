@@ -139,14 +139,14 @@ class Eyes:
 
     Attributes:
         seen: figures by node; those that are not there do not answer.
-        opinions: whom each node takes for up.
+        peer_statuses: whom each node takes for up.
         unlike: how many objects are divergent.
         equal_after: how many looks it takes until all is equal.
         broken: what looking ends with, if not with a figure.
     """
 
     seen: dict[str, dict[str, float]]
-    opinions: dict[str, set[str]]
+    peer_statuses: dict[str, set[str]]
     unlike: int | None = 0
     equal_after: int = 0
     broken: Exception | None = None
@@ -159,9 +159,9 @@ class Eyes:
 
     async def read_members_up(self, node: str) -> frozenset[str]:
         self.looks += 1
-        if node not in self.opinions:
+        if node not in self.peer_statuses:
             raise Overloaded(f"{node} does not answer")
-        return frozenset(self.opinions[node])
+        return frozenset(self.peer_statuses[node])
 
     async def locate_objects(
         self, places: Iterable[ObjectKey], *nodes: str
@@ -212,7 +212,7 @@ class Cluster:
         self.mesh = MeshStandIn(self.done, self.clock_s, frozenset(addresses or ()))
         self.observer = Eyes(
             seen={name: dict(FIGURES) for name in NAMES},
-            opinions={name: set(NAMES) for name in NAMES},
+            peer_statuses={name: set(NAMES) for name in NAMES},
         )
         self.login = {}
         self.link_bytes = {"n1>n2": 7}
@@ -236,7 +236,7 @@ class Cluster:
     def divided(self, *sides: str) -> None:
         """Have the nodes take those of their side for up, and no others."""
         for side in map(str.split, sides):
-            self.observer.opinions.update({node: set(side) for node in side})
+            self.observer.peer_statuses.update({node: set(side) for node in side})
 
     def stage(self, *, convergence_s_max: float = 30.0) -> TrialContext:
         plan = TrialPlan(

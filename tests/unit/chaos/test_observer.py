@@ -78,8 +78,8 @@ class Nodes:
         }
 
 
-def members(**opinions: str) -> Json:
-    return {"members": [{"node": node, "opinion": of} for node, of in opinions.items()]}
+def members(**peer_statuses: str) -> Json:
+    return {"members": [{"node": node, "opinion": of} for node, of in peer_statuses.items()]}
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ class Watched(Eyes):
     """After each look something changes, for as long as there is a change left."""
 
     def __init__(self, eyes: Eyes, changes: Iterable[Change]) -> None:
-        super().__init__(eyes.seen, eyes.opinions)
+        super().__init__(eyes.seen, eyes.peer_statuses)
         self._changes = iter(changes)
 
     async def read_stats(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
@@ -137,7 +137,7 @@ async def test_fault_detection_retries_slow_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = Cluster()
-    opinion = cluster.observer.opinions.pop("n2")
+    peer_status = cluster.observer.peer_statuses.pop("n2")
     up = cluster.observer.read_members_up
 
     async def respond_late(node: str) -> frozenset[str]:
@@ -145,7 +145,7 @@ async def test_fault_detection_retries_slow_node(
             return await up(node)
         finally:
             if node == "n2":
-                cluster.observer.opinions["n2"] = opinion
+                cluster.observer.peer_statuses["n2"] = peer_status
 
     monkeypatch.setattr(cluster.observer, "read_members_up", respond_late)
     await cluster.cluster.wait_until_faults_noticed()

@@ -215,7 +215,7 @@ async def test_one_way_cut_is_detected_by_both_nodes(cluster: Cluster) -> None:
     stage = cluster.stage()
     async with breaking(stage, "cut n1 n2 --one-way"):
         assert not await settles(stage)
-        cluster.observer.opinions |= {"n1": {"n1", "n3"}, "n2": {"n2", "n3"}}
+        cluster.observer.peer_statuses |= {"n1": {"n1", "n3"}, "n2": {"n2", "n3"}}
         assert await settles(stage)
 
 
@@ -223,7 +223,7 @@ async def test_reply_cut_is_detected_only_by_requester(cluster: Cluster) -> None
     stage = cluster.stage()
     async with breaking(stage, "cut n2 n1 --one-way --only replies"):
         assert not await settles(stage)
-        cluster.observer.opinions["n1"] = {"n1", "n3"}  # n2 has answers from n1
+        cluster.observer.peer_statuses["n1"] = {"n1", "n3"}  # n2 has answers from n1
         assert await settles(stage)
 
 
@@ -231,7 +231,7 @@ async def test_reply_cut_is_detected_only_by_requester(cluster: Cluster) -> None
 async def test_down_node_is_detected_by_peers(cluster: Cluster, what: str) -> None:
     stage = cluster.stage()
     async with breaking(stage, what):
-        del cluster.observer.opinions["n1"]  # it is not asked, and could not answer
+        del cluster.observer.peer_statuses["n1"]  # it is not asked, and could not answer
         assert not await settles(stage)
         cluster.divided("n2 n3")
         assert await settles(stage)
@@ -245,7 +245,7 @@ async def test_slow_link_needs_no_detection(cluster: Cluster) -> None:
 
 async def test_detection_waits_for_unresponsive_serving_node(cluster: Cluster) -> None:
     stage = cluster.stage()
-    del cluster.observer.opinions["n2"]
+    del cluster.observer.peer_statuses["n2"]
     assert not await settles(stage)
 
 

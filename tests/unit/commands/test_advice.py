@@ -51,8 +51,10 @@ async def test_failed_strict_request_lists_primaries(node, line, query):
         node.says(request, status=503, body=b"R-value unsatisfied: 1/2\n", code="quorum-not-met")
     assert "unsatisfied" in (await run(line, node.url)).stderr  # also if it cannot be located
     assert "sloppy_quorum" not in node.asked[0][2]
-    opinions = {"n1": "up", "n4": "down", "n3": "suspect"}
-    primaries = [{"node": name, "http": None, "opinion": opinions[name]} for name in opinions]
+    peer_statuses = {"n1": "up", "n4": "down", "n3": "suspect"}
+    primaries = [
+        {"node": name, "http": None, "opinion": peer_statuses[name]} for name in peer_statuses
+    ]
     place = {"partition": 1, "primaries": primaries, "stand_ins": []}
     node.reports("/admin/locate/types/default/buckets/b/keys/k", place)
     done = await run(f"{line} --strict", node.url)

@@ -192,8 +192,8 @@ async def test_malformed_trace_is_ignored(node: FakeNode, console: Console) -> N
     assert printed(console) == []
 
 
-def holder(node: str, opinion: str = "up") -> dict[str, str]:
-    return {"node": node, "http": f"{node}:8098", "opinion": opinion}
+def holder(node: str, peer_status: str = "up") -> dict[str, str]:
+    return {"node": node, "http": f"{node}:8098", "opinion": peer_status}
 
 
 LOCATED = {

@@ -11,12 +11,12 @@ from click.testing import CliRunner
 from dynamo.cli import main
 from dynamo.client.errors import Denied, Unreachable
 from dynamo.commands import cluster
-from dynamo.commands.moves_printing import format_duration
 from dynamo.commands.printing import ExitStatus
+from dynamo.commands.rebalance_printing import format_duration
 from dynamo.core.cluster.placement import PlacementRole, QuorumUnit
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.quorum_unit import with_quorum_unit
-from dynamo.core.rebalancing.report import move_status_of, preview_of
+from dynamo.core.rebalancing.report import preview_of, rebalance_status_of
 from dynamo.errors import NotReady
 from tests.unit.commands.reporting import knows
 from tests.unit.commands.responses import answers
@@ -81,7 +81,7 @@ async def test_quorum_unit_is_planned_and_committed_by_one_command(node):
 
 
 async def test_abort_cancels_rebalance(node):
-    answers(node, ABORT, move_status_of(surveyed(FOUR)))
+    answers(node, ABORT, rebalance_status_of(surveyed(FOUR)))
     assert (await run(node, "abort")).exit_code == 0
 
 
@@ -119,7 +119,9 @@ async def test_error_or_malformed_response_fails_command(node, line, request_):
 
 
 async def test_status_reports_required_operator_actions(node):
-    answers(node, STATUS, move_status_of(surveyed(LEAVING, silent=["n3", "n4"], n5={}, n6=ASKS)))
+    answers(
+        node, STATUS, rebalance_status_of(surveyed(LEAVING, silent=["n3", "n4"], n5={}, n6=ASKS))
+    )
     done = await run(node, "status")
     assert done.exit_code == 0
     for fact in "0 of 24", "n4 (24 partitions)", "remove n4", "no majority", "--join n6":
@@ -127,7 +129,7 @@ async def test_status_reports_required_operator_actions(node):
 
 
 async def test_status_escapes_zone_names(node):
-    answers(node, STATUS, move_status_of(surveyed(initial_placement(2, ["[/b]", "\x1b[2J"]))))
+    answers(node, STATUS, rebalance_status_of(surveyed(initial_placement(2, ["[/b]", "\x1b[2J"]))))
     printed = (await run(node, "status")).output
     assert printed.count("[/b]") == 2
     assert "\x1b" not in printed
@@ -144,12 +146,12 @@ async def test_status_escapes_zone_names(node):
     ],
 )
 async def test_status_wait_exit_code_reflects_pending_work(node, survey, exit_code):
-    answers(node, STATUS, move_status_of(survey))
+    answers(node, STATUS, rebalance_status_of(survey))
     assert (await run(node, "status --wait-s 0")).exit_code == exit_code
 
 
 async def test_status_wait_reports_pending_work_while_node_rebuilds(node):
-    now = move_status_of(surveyed(FOUR))
+    now = rebalance_status_of(surveyed(FOUR))
     nodes = [msgspec.structs.replace(one, refills=one.node == "n2") for one in now.nodes]
     answers(node, STATUS, msgspec.structs.replace(now, nodes=nodes))
     done = await run(node, "status --wait-s 0")
@@ -158,10 +160,10 @@ async def test_status_wait_reports_pending_work_while_node_rebuilds(node):
 
 async def test_status_wait_returns_when_rebalance_finishes(node, monkeypatch):
     monkeypatch.setattr(cluster, "POLL_S", 0.001)
-    answers(node, STATUS, move_status_of(surveyed(LEAVING)))
+    answers(node, STATUS, rebalance_status_of(surveyed(LEAVING)))
     waiting = asyncio.create_task(run(node, "status --wait-s 60"))
     await until(lambda: len(node.asked) > 1)
-    answers(node, STATUS, move_status_of(surveyed(FOUR)))
+    answers(node, STATUS, rebalance_status_of(surveyed(FOUR)))
     assert (await waiting).exit_code == ExitStatus.DONE
 
 
@@ -172,7 +174,7 @@ def test_format_duration_rounds():
 @pytest.mark.parametrize("unit", QuorumUnit)
 async def test_status_wait_is_unsettled_only_while_the_quorum_unit_is_pending(node, unit):
     chosen = replace(with_quorum_unit(FOUR, unit), is_unit_chosen=True)
-    answers(node, STATUS, move_status_of(surveyed(chosen)))
+    answers(node, STATUS, rebalance_status_of(surveyed(chosen)))
     done = await run(node, "status --wait-s 0")
     is_pending = unit is QuorumUnit.MACHINE_PENDING
     assert done.exit_code == (ExitStatus.UNSETTLED if is_pending else ExitStatus.DONE)
@@ -196,7 +198,7 @@ async def wait_through(node, monkeypatch, *surveys):
             late_loops.add(asyncio.get_running_loop())
         if isinstance(survey, Exception):
             raise survey
-        return msgspec.to_builtins(move_status_of(survey))
+        return msgspec.to_builtins(rebalance_status_of(survey))
 
     def time_s(loop):
         return real_time(loop) + (3600 if loop in late_loops else 0)
@@ -263,12 +265,12 @@ async def test_status_wait_logs_in_again_after_asked_node_restarts(node, monkeyp
     async def poll(client):
         clients.append(client)
         if len(clients) == 1:
-            return msgspec.to_builtins(move_status_of(REBUILDING))
+            return msgspec.to_builtins(rebalance_status_of(REBUILDING))
         if errors:
             raise errors.pop()
         if client is clients[0]:
             raise Denied(401, "incorrect username or password")
-        return msgspec.to_builtins(move_status_of(surveyed(FOUR)))
+        return msgspec.to_builtins(rebalance_status_of(surveyed(FOUR)))
 
     monkeypatch.setattr(cluster, "POLL_S", 0)
     monkeypatch.setattr(cluster.Client, "cluster", poll)

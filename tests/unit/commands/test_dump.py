@@ -361,11 +361,11 @@ async def test_dry_run_predicts_the_restore_and_changes_nothing(options):
         await source.run("dump", str(DUMP))
         target.node.stores.objects.dot_generator.renew_actor()
         await target.bucket.put("k1", b"mine")
-        facts = target.node.view.facts.size_bytes
+        gossip_records = target.node.view.gossip_records.size_bytes
         planned = await target.run("restore", "--dry-run", *options, str(DUMP))
         assert "carts/c/k\n" in planned.stdout
         assert "default/b/k1\n" in planned.stdout
-        assert target.node.view.facts.size_bytes == facts
+        assert target.node.view.gossip_records.size_bytes == gossip_records
         assert (await target.names(), await bodies(target, "k1")) == ({"k1"}, [b"mine"])
         done = await target.run("restore", *options, str(DUMP))
         assert done.exit_code == planned.exit_code

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from dynamo.cli import main
 from dynamo.core.cluster.placement import PlacementRole
-from dynamo.core.rebalancing.report import move_status_of, preview_of
+from dynamo.core.rebalancing.report import preview_of, rebalance_status_of
 from dynamo.core.rebalancing.transitions import founding_placement
 from tests.unit.commands.responses import answers
 from tests.unit.core.rebalancing.clusters import SEAT, TYPE, surveyed
@@ -24,7 +24,7 @@ WAITING = {
 async def run(node, line, silent=("c", "c-2"), removed=()):
     """The command's result, and its requests other than reads."""
     survey = surveyed(PLACEMENT, silent=silent, removed=removed, **WAITING)
-    answers(node, "GET /admin/cluster", move_status_of(survey))
+    answers(node, "GET /admin/cluster", rebalance_status_of(survey))
     answers(node, "GET /stats", {"ring_num_partitions": 8})
     answers(node, "POST /admin/cluster/plans", preview_of("8f3a02c1", PLACEMENT, {}))
     for member in SEATS:

@@ -7,12 +7,12 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli import main
-from dynamo.core.rebalancing.report import move_status_of
+from dynamo.core.rebalancing.report import rebalance_status_of
 from tests.unit.core.rebalancing.clusters import initial_placement, surveyed
 
 
 def says_status(node, survey):
-    node.reports("/admin/cluster", msgspec.to_builtins(move_status_of(survey)))
+    node.reports("/admin/cluster", msgspec.to_builtins(rebalance_status_of(survey)))
     node.reports("/stats", {"ring_num_partitions": len(survey.placement.replicas)})
 
 

@@ -190,8 +190,10 @@ async def test_expired_key_backlog_is_reported_with_escaped_reason(node):
 
 
 async def test_expired_key_backlog_is_added_up_over_nodes(node):
-    vitals = {"expired": ExpiredKeys(keys=1250, size_bytes=10**6, obstacle="n3 cannot be reached")}
-    is_in(node, situation(3, down=["n3"], n1=vitals, n2=vitals))
+    local_health = {
+        "expired": ExpiredKeys(keys=1250, size_bytes=10**6, obstacle="n3 cannot be reached")
+    }
+    is_in(node, situation(3, down=["n3"], n1=local_health, n2=local_health))
     assert "2,500 replicas of expired keys (2.0 MB)" in (await run("status", node.url)).stdout
 
 
@@ -280,8 +282,10 @@ async def test_waiting_nodes_are_shown_on_their_machine(node):
 async def test_status_says_whether_hints_can_cause_stale_reads(node, state, possible):
     well = situation()
     first, *others = well.nodes
-    vitals = replace(first.vitals, hints=[KeptHints(target="n3", hints=5, early_delivery=state)])
-    is_in(node, replace(well, nodes=[replace(first, vitals=vitals), *others]))
+    local_health = replace(
+        first.vitals, hints=[KeptHints(target="n3", hints=5, early_delivery=state)]
+    )
+    is_in(node, replace(well, nodes=[replace(first, vitals=local_health), *others]))
     shown = json.loads((await run("status --json", node.url)).stdout)["verdict"]["stale_reads"]
     assert shown["possible"] is possible
     done = await run("status --check", node.url)

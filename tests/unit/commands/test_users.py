@@ -82,7 +82,7 @@ async def test_ineffective_grant_or_revoke_warns_with_suggestion(run):
 
 
 async def test_unacknowledged_user_change_lists_nodes(run, monkeypatch):
-    async def publish(self, fact):
+    async def publish(self, record):
         return ["n7"]
 
     monkeypatch.setattr(UserPublisher, "publish", publish)

@@ -50,9 +50,12 @@ books = st.builds(
 @given(books, books, books)
 def test_config_join_is_order_independent(a, b, c):
     joined = join_configs(join_configs(a, b), c)
-    assert joined.to_fact() == join_configs(c, join_configs(b, join_configs(a, a))).to_fact()
-    assert joined.to_fact() == join_configs(a, join_configs(b, c)).to_fact()
-    assert decode_region_record(joined.to_fact().body, RegionConfig) == joined
+    assert (
+        joined.to_gossip_record()
+        == join_configs(c, join_configs(b, join_configs(a, a))).to_gossip_record()
+    )
+    assert joined.to_gossip_record() == join_configs(a, join_configs(b, c)).to_gossip_record()
+    assert decode_region_record(joined.to_gossip_record().body, RegionConfig) == joined
 
 
 @pytest.mark.parametrize(
@@ -101,7 +104,7 @@ def test_deciding_region_changes_only_after_other_regions_agree():
 
 
 def test_replicated_bucket_with_default_options_keeps_its_stored_encoding():
-    (stored,) = msgspec.msgpack.decode(REGION_CONFIG.to_fact().body)["entries"].values()
+    (stored,) = msgspec.msgpack.decode(REGION_CONFIG.to_gossip_record().body)["entries"].values()
     assert sorted(stored) == [
         *("among", "claims", "conflicts", "datatype", "origin", "prefix"),
         *("since", "stage", "version"),

@@ -122,11 +122,11 @@ def add_members(node, **tokens):
             zone="",
             tokens=(),
         )
-        node.view.merge_fact(record.to_fact())
+        node.view.merge_gossip_record(record.to_gossip_record())
         records.append(replace(record, tokens=held))
     walked = placement_of_tokens(records, 8)
     placement = replace(with_members(node.view.placement, walked.members), replicas=walked.replicas)
-    node.view.merge_fact(placement.to_fact())
+    node.view.merge_gossip_record(placement.to_gossip_record())
     node.view.adopt_stored_placement(placement)
 
 

@@ -36,8 +36,8 @@ def cluster_time(now_ms=lambda: 0):
 
 def stores_with(**stores):
     """The given stores, on a disk that was never lost."""
-    refill = SimpleNamespace(has_all_data=True, may_have_lost=lambda _: False)
-    return SimpleNamespace(refill=refill, may_have_lost=refill.may_have_lost, **stores)
+    rebuild = SimpleNamespace(has_all_data=True, may_have_lost=lambda _: False)
+    return SimpleNamespace(rebuild=rebuild, may_have_lost=rebuild.may_have_lost, **stores)
 
 
 def replica_with(*, objects, hints, **given):

@@ -22,7 +22,7 @@ def disagreeing_guard():
     generations = SimpleNamespace(
         known={b"bucket"},
         unsaved=(),
-        record_fact_on_disk=None,
+        record_gossip_record_on_disk=None,
         is_in_current_generation=lambda _key: False,
     )
     return guard.FlushAgreementGuard(

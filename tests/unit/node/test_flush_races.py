@@ -42,7 +42,7 @@ async def test_rejected_retry_is_definite_only_if_first_attempt_was(first):
     async with running() as node:
         request = put(node)
         request.start_function, request.error, request.on_done = refuse, first, lambda _: None
-        node.view.generations.apply(FLUSH.to_fact())
+        node.view.generations.apply(FLUSH.to_gossip_record())
         retry_flushed_requests(node.view.generations, [request])
         request.on_done(request)
         assert request.error.definite is isinstance(first, Overloaded)
@@ -51,7 +51,7 @@ async def test_rejected_retry_is_definite_only_if_first_attempt_was(first):
 async def test_flushed_write_is_not_acknowledged_if_peer_misses_flush():
     reply = asyncio.get_running_loop().create_future()
     async with running() as node:
-        node.view.generations.apply(FLUSH.to_fact())
+        node.view.generations.apply(FLUSH.to_gossip_record())
         write = ReplicaPut(encode_key(KEY), b"", "", node.ring.epoch)
         with patch.object(node.links.gossip, "exchange", side_effect=PeerLost("cut")):
             node._guard.delay_reply_if_flush_missed(
@@ -65,12 +65,12 @@ async def test_sweep_stops_if_generation_resets_to_zero():
         generations, drop_page = node.view.generations, sweeper.drop_page_of_objects
 
         def drop_and_join_a_share(*page):
-            generations.apply(FLUSH._replace(era=1, number=0).to_fact())
+            generations.apply(FLUSH._replace(era=1, number=0).to_gossip_record())
             return drop_page(*page)
 
         for number in range(8):
             await put(node, Key(*BUCKET, b"%d" % number))
-        generations.record_fact_on_disk(generations.apply(FLUSH.to_fact()))
+        generations.record_gossip_record_on_disk(generations.apply(FLUSH.to_gossip_record()))
         sweeps = sweeper.FlushedKeySweeper(node.ctx, node.view, node.stores)
         with patch.object(sweeper, "drop_page_of_objects", drop_and_join_a_share):
             await sweeps._sweep(FLUSH.bucket, FLUSH.number)

@@ -4,13 +4,13 @@ import json
 from contextlib import closing
 from pathlib import Path
 
-from dynamo.core.cluster.facts import decode_fact
-from dynamo.core.cluster.levels import level_fact
+from dynamo.core.cluster.gossip_records import decode_gossip_record
+from dynamo.core.cluster.levels import level_gossip_record
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.placement import PlacementMember, first_placement
 from dynamo.core.ids import NodeId
 from dynamo.node.calls import await_commit
-from dynamo.node.membership.fact_store import FACT_PREFIX, fact_row
+from dynamo.node.membership.gossip_record_store import GOSSIP_RECORD_PREFIX, gossip_record_row
 from dynamo.old_data import convert_old_data
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings.schema import ClusterConfig, NodeConfig
@@ -38,7 +38,7 @@ async def start(path, cluster=CLUSTER, config=CONFIG):
         await convert(directory, cluster, config)
 
 
-def member_fact(node, address, state=MemberState.MEMBER):
+def member_gossip_record(node, address, state=MemberState.MEMBER):
     record = MemberRecord(
         node_id=node,
         incarnation=1,
@@ -49,21 +49,23 @@ def member_fact(node, address, state=MemberState.MEMBER):
         zone="",
         tokens=(),
     )
-    return record.to_fact()
+    return record.to_gossip_record()
 
 
-async def commit(engine, facts):
-    await await_commit(lambda on_commit: engine.commit(list(map(fact_row, facts)), on_commit))
+async def commit(engine, gossip_records):
+    await await_commit(
+        lambda on_commit: engine.commit(list(map(gossip_record_row, gossip_records)), on_commit)
+    )
 
 
-async def make_old(path, *, level, version, facts=()):
+async def make_old(path, *, level, version, gossip_records=()):
     """Write the directory of a member of a cluster at `level`, in the format `version`."""
     placement = first_placement({ME: PlacementMember(1, "")}, [(ME,)] * 8, born_ms=BORN_MS)
     with opened(path) as directory:
         engine = LmdbEngine(directory.engine_path, durability="os", map_bytes_max=2**26)
-        await commit(engine, [placement.to_fact(), *facts])
+        await commit(engine, [placement.to_gossip_record(), *gossip_records])
         if level > 1:
-            await commit(engine, [level_fact(level)])
+            await commit(engine, [level_gossip_record(level)])
         await engine.close()
     file = path / FORMAT_FILE
     file.write_text(json.dumps({**json.loads(file.read_text()), "format": version}))
@@ -73,12 +75,12 @@ def format_of(path):
     return json.loads((path / FORMAT_FILE).read_text())["format"]
 
 
-async def stored_facts(path):
+async def stored_gossip_records(path):
     engine = LmdbEngine(path / "engine", durability="os", map_bytes_max=2**26)
-    rows = engine.scan(Table.META, FACT_PREFIX, FACT_PREFIX + b"\xff", 1000)
-    facts = [decode_fact(encoded) for _, encoded in rows]
+    rows = engine.scan(Table.META, GOSSIP_RECORD_PREFIX, GOSSIP_RECORD_PREFIX + b"\xff", 1000)
+    gossip_records = [decode_gossip_record(encoded) for _, encoded in rows]
     await engine.close()
-    return facts
+    return gossip_records
 
 
 def content_of(path):

@@ -9,8 +9,14 @@ import pytest
 
 from dynamo import old_data
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.cluster.facts import encode_fact
-from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN, STOP_ALL_NODES, ReleaseInfo, level_fact
+from dynamo.core.cluster.gossip_records import encode_gossip_record
+from dynamo.core.cluster.levels import (
+    LEVEL_MAX,
+    LEVEL_MIN,
+    STOP_ALL_NODES,
+    ReleaseInfo,
+    level_gossip_record,
+)
 from dynamo.core.cluster.lineage import OF_FORMAT_2
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.cluster.peer_admission import MembershipStatement
@@ -20,7 +26,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.tombstones.hidden_values import SWEEP_REQUEST
 from dynamo.old_data import OLD_HINTS_TABLE, clear_dormant_properties, require_current_seeds
 from dynamo.rpc.instances import PeerProcessRegistry
-from dynamo.rpc.messages.membership import GossipFacts
+from dynamo.rpc.messages.membership import GossipRecords
 from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings.schema import Seed
@@ -38,9 +44,9 @@ from tests.unit.old_data.directories import (
     content_of,
     format_of,
     make_old,
-    member_fact,
+    member_gossip_record,
     start,
-    stored_facts,
+    stored_gossip_records,
 )
 from tests.unit.rpc.harness import N2, OpenGate, PortWire, handlers_of, identity
 
@@ -63,7 +69,7 @@ async def running_member(*, can, at, level, born_ms=BORN_MS, cluster=CLUSTER):
     instances.on_enter.append(lambda program: announced.append(program.at))
 
     def handle(_peer, _request, _deadline_s, respond):
-        respond(GossipFacts([encode_fact(level_fact(level))]))
+        respond(GossipRecords([encode_gossip_record(level_gossip_record(level))]))
 
     wire = PortWire()
     server = RpcServer(wire, party, instances, handlers_of(handle))
@@ -74,25 +80,27 @@ async def running_member(*, can, at, level, born_ms=BORN_MS, cluster=CLUSTER):
         await server.close()
 
 
-def view_of(facts):
+def view_of(gossip_records):
     view = ClusterView(ME, 8, PropertyRegistry({}, {}))
-    for fact in facts:
-        view.merge_fact(fact)
+    for record in gossip_records:
+        view.merge_gossip_record(record)
     return view
 
 
-def deleting_facts(by=ME):
+def deleting_gossip_records(by=ME):
     """A bucket and a created type whose properties delete data."""
     view = view_of([])
     registry = view.properties
-    view.merge_fact(registry.change_fact(CARTS, {**DELETING, "n_val": 2}, by))
-    view.merge_fact(registry.type_creation_fact(CACHE.bucket_type, {**DELETING, "n_val": 2}, by))
-    view.merge_fact(registry.type_activation_fact(CACHE.bucket_type, by))
-    return list(view.facts)
+    view.merge_gossip_record(registry.change_gossip_record(CARTS, {**DELETING, "n_val": 2}, by))
+    view.merge_gossip_record(
+        registry.type_creation_gossip_record(CACHE.bucket_type, {**DELETING, "n_val": 2}, by)
+    )
+    view.merge_gossip_record(registry.type_activation_gossip_record(CACHE.bucket_type, by))
+    return list(view.gossip_records)
 
 
-def effects(facts, bucket):
-    properties = view_of(facts).properties.properties_of(bucket)
+def effects(gossip_records, bucket):
+    properties = view_of(gossip_records).properties.properties_of(bucket)
     return (*properties.default_lifetime, properties.eviction, properties.n_val)
 
 
@@ -103,7 +111,7 @@ async def test_old_data_gets_the_lowest_level_and_its_format(tmp_path, level, ve
     await make_old(tmp_path, level=level, version=version)
     await start(tmp_path)
     assert format_of(tmp_path) == FORMAT_VERSION
-    assert level_fact(LEVEL_MIN) in await stored_facts(tmp_path)
+    assert level_gossip_record(LEVEL_MIN) in await stored_gossip_records(tmp_path)
     converted = content_of(tmp_path)
     await start(tmp_path)
     assert content_of(tmp_path) == converted
@@ -145,9 +153,14 @@ async def test_consent_applies_to_one_conversion(tmp_path, consent, level, is_co
 
 async def test_node_that_missed_the_end_of_an_upgrade_needs_no_consent(tmp_path):
     async with running_member(can=LEVEL_MIN, at=LEVEL_MIN, level=LEVEL_MIN) as (address, _):
-        await make_old(tmp_path, level=13, version=FORMAT_VERSION, facts=[member_fact(N2, address)])
+        await make_old(
+            tmp_path,
+            level=13,
+            version=FORMAT_VERSION,
+            gossip_records=[member_gossip_record(N2, address)],
+        )
         await start(tmp_path, config=WITHOUT_CONSENT)
-    assert level_fact(LEVEL_MIN) in await stored_facts(tmp_path)
+    assert level_gossip_record(LEVEL_MIN) in await stored_gossip_records(tmp_path)
 
 
 @pytest.mark.parametrize(("level", "is_requested"), [(1, True), (5, True), (6, False)])
@@ -171,7 +184,9 @@ async def test_data_without_recorded_policies_requests_a_sweep(tmp_path, level, 
 )
 async def test_old_member_stops_the_start_before_anything_changes(tmp_path, member):
     async with running_member(**member) as (address, announced):
-        await make_old(tmp_path, level=13, version=18, facts=[member_fact(N2, address)])
+        await make_old(
+            tmp_path, level=13, version=18, gossip_records=[member_gossip_record(N2, address)]
+        )
         before = content_of(tmp_path)
         with pytest.raises(StartupError, match=f"n2 runs at feature level 13.*{STOP_ALL_NODES}"):
             await start(tmp_path)
@@ -187,7 +202,9 @@ async def test_old_member_stops_the_start_before_anything_changes(tmp_path, memb
 async def test_member_that_conceals_its_level_stops_the_start(tmp_path):
     other = replace(CLUSTER, bucket_defaults={"ttl_s": 60})
     async with running_member(can=1, at=1, level=1, cluster=other) as (address, _):
-        await make_old(tmp_path, level=1, version=6, facts=[member_fact(N2, address)])
+        await make_old(
+            tmp_path, level=1, version=6, gossip_records=[member_gossip_record(N2, address)]
+        )
         with pytest.raises(StartupError, match=f"different settings.*{STOP_ALL_NODES}"):
             await start(tmp_path)
     assert format_of(tmp_path) == 6
@@ -204,7 +221,12 @@ async def test_member_that_conceals_its_level_stops_the_start(tmp_path):
 )
 async def test_harmless_node_does_not_stop_the_start(tmp_path, member, state):
     async with running_member(**member) as (address, _):
-        await make_old(tmp_path, level=11, version=16, facts=[member_fact(N2, address, state)])
+        await make_old(
+            tmp_path,
+            level=11,
+            version=16,
+            gossip_records=[member_gossip_record(N2, address, state)],
+        )
         await start(tmp_path)
     assert format_of(tmp_path) == FORMAT_VERSION
 
@@ -219,19 +241,21 @@ async def test_harmless_node_does_not_stop_the_start(tmp_path, member, state):
     ],
 )
 async def test_only_dormant_properties_are_cleared(tmp_path, bucket, level, expected):
-    await make_old(tmp_path, level=level, version=FORMAT_VERSION, facts=deleting_facts())
+    await make_old(
+        tmp_path, level=level, version=FORMAT_VERSION, gossip_records=deleting_gossip_records()
+    )
     await start(tmp_path)
-    assert effects(await stored_facts(tmp_path), bucket) == expected
+    assert effects(await stored_gossip_records(tmp_path), bucket) == expected
 
 
 @pytest.mark.parametrize("by", ["n1", "n" * 64])
 @pytest.mark.parametrize("bucket", [CARTS, CACHE])
 def test_cleared_property_beats_the_old_version_but_no_later_change(by, bucket):
-    old = deleting_facts(NodeId(by))
+    old = deleting_gossip_records(NodeId(by))
     cleared = clear_dormant_properties(old, 1)
     assert effects([*old, *cleared], bucket) == (0, 0, "noeviction", 2)
     assert effects([*cleared, *old], bucket) == (0, 0, "noeviction", 2)
-    later = view_of(old).properties.change_fact(bucket, {"ttl_s": 5}, NodeId("a"))
+    later = view_of(old).properties.change_gossip_record(bucket, {"ttl_s": 5}, NodeId("a"))
     assert effects([later, *clear_dormant_properties(old, 1)], bucket)[0] == 5
 
 
@@ -260,19 +284,23 @@ async def test_setting_that_an_upgraded_member_uses_is_not_dormant(tmp_path):
     cluster = replace(CLUSTER, bucket_defaults={"ttl_s": 60})
     upgraded = running_member(can=LEVEL_MAX, at=LEVEL_MIN, level=LEVEL_MIN, cluster=cluster)
     async with upgraded as (address, _):
-        await make_old(tmp_path, level=1, version=6, facts=[member_fact(N2, address)])
+        await make_old(
+            tmp_path, level=1, version=6, gossip_records=[member_gossip_record(N2, address)]
+        )
         await start(tmp_path, cluster)
 
 
 async def test_level_that_is_only_in_the_log_counts(tmp_path):
     running = tmp_path / "running"
-    await make_old(running, level=1, version=FORMAT_VERSION, facts=deleting_facts())
+    await make_old(
+        running, level=1, version=FORMAT_VERSION, gossip_records=deleting_gossip_records()
+    )
     engine = LmdbEngine(running / "engine", durability="os")
-    await commit(engine, [level_fact(LEVEL_MIN)])
+    await commit(engine, [level_gossip_record(LEVEL_MIN)])
     killed = shutil.copytree(running, tmp_path / "killed")
     await engine.close()
     await start(killed)
-    assert effects(await stored_facts(killed), CARTS) == (60, 0.5, "allkeys-random", 2)
+    assert effects(await stored_gossip_records(killed), CARTS) == (60, 0.5, "allkeys-random", 2)
 
 
 def add_old_hints(path, count):
@@ -291,7 +319,7 @@ async def test_interrupted_conversion_locks_out_old_releases_and_is_resumed(
     def fail(*_, **__):
         raise StorageError("the disk has failed")
 
-    await make_old(tmp_path, level=1, version=3, facts=deleting_facts())
+    await make_old(tmp_path, level=1, version=3, gossip_records=deleting_gossip_records())
     add_old_hints(tmp_path, 3)
     with monkeypatch.context() as patch:
         patch.setattr(old_data, step, fail)
@@ -299,7 +327,7 @@ async def test_interrupted_conversion_locks_out_old_releases_and_is_resumed(
             await start(tmp_path)
     assert format_of(tmp_path) == FORMAT_VERSION
     await start(tmp_path)
-    assert effects(await stored_facts(tmp_path), CARTS) == (0, 0, "noeviction", 2)
+    assert effects(await stored_gossip_records(tmp_path), CARTS) == (0, 0, "noeviction", 2)
     with (
         lmdb.open(str(tmp_path / "engine"), max_dbs=len(Table) + 2) as env,
         pytest.raises(lmdb.NotFoundError),

@@ -18,7 +18,7 @@ from dynamo.rpc.frames import (
     parse_request,
 )
 from dynamo.rpc.messages.base import LIST_LEN_MAX, Done, Failed, Reply, Request
-from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipFacts, Heartbeat
+from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipRecords, Heartbeat
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 
 MIB = 2**20
@@ -270,8 +270,8 @@ def test_list_above_limit_is_rejected() -> None:
 
 
 def test_maximum_length_list_round_trips() -> None:
-    facts = GossipFacts([b""] * LIST_LEN_MAX)
-    assert parse_reply(FrameEncoder(MIB).encode(1, facts)[4:]) == (1, facts)
+    gossip_records = GossipRecords([b""] * LIST_LEN_MAX)
+    assert parse_reply(FrameEncoder(MIB).encode(1, gossip_records)[4:]) == (1, gossip_records)
 
 
 def test_encoder_enforces_decoder_limits() -> None:
@@ -279,7 +279,7 @@ def test_encoder_enforces_decoder_limits() -> None:
     with pytest.raises(BadRequest):
         encoder.encode(1, ReplicaPut(b"k", bytes(MIB), ""), 1000, 0)
     with pytest.raises(BadRequest):
-        encoder.encode(1, GossipFacts([b""] * (LIST_LEN_MAX + 1)))
+        encoder.encode(1, GossipRecords([b""] * (LIST_LEN_MAX + 1)))
 
 
 def test_an_encoder_works_after_an_error() -> None:

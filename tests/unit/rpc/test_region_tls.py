@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.ids import Address
-from dynamo.core.regions.facts import RegionFacts
+from dynamo.core.regions.gossip_records import RegionGossipRecords
 from dynamo.core.regions.region_config import Card, Region, RegionConfig
 from dynamo.errors import ConfigError, PeerError
 from dynamo.features.regions.messages.handshake import RegionHandshakeParty
@@ -35,12 +35,12 @@ def wire_of(directory):
 
 
 def greeter_of(name, cards, wire):
-    facts = RegionFacts()
+    gossip_records = RegionGossipRecords()
     others = {card.identity: Region(card) for card in cards if card.name != name}
-    facts.region_config = RegionConfig(IDENTITIES[name], name, others)
+    gossip_records.region_config = RegionConfig(IDENTITIES[name], name, others)
     wire.trust(lambda: cards)
     return RegionHandshakeParty(
-        "n1", facts, lambda: ReleaseInfo(can=3, at=3), str, has_tls=wire.has_tls
+        "n1", gossip_records, lambda: ReleaseInfo(can=3, at=3), str, has_tls=wire.has_tls
     )
 
 

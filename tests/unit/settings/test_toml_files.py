@@ -399,7 +399,7 @@ def test_write_omits_defaults(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("text", "facts"),
+    ("text", "gossip_records"),
     [
         ("[cluster.bucket_types.t]\nalow_mult = true", ["alow_mult", "allow_mult"]),
         ("[cluster.bucket_defaults]\nnval = 2", ["nval", "n_val"]),
@@ -426,10 +426,10 @@ def test_write_omits_defaults(tmp_path):
         ("[cluster.bucket_types.redis]\nconsistent = true", ["consistent", "plain objects"]),
     ],
 )
-def test_invalid_bucket_property_error_lists_valid_values(file, text, facts) -> None:
+def test_invalid_bucket_property_error_lists_valid_values(file, text, gossip_records) -> None:
     message = refusal(file(MINIMAL + text))
     table = text.partition("]")[0]
-    assert [fact for fact in [table, *facts] if fact not in message] == []
+    assert [record for record in [table, *gossip_records] if record not in message] == []
 
 
 def test_every_property_error_describes_valid_values(file: Write) -> None:

@@ -240,7 +240,7 @@ class DumpService:
         if request.completes or not may_undo:
             return response
         now_ms = self._restorer.confirmed_now_ms()
-        hold = TombstoneHold.read(self._view.facts.get).extended(now_ms)
+        hold = TombstoneHold.read(self._view.gossip_records.get).extended(now_ms)
         if request.held_since_ms is not None and not hold.continues(request.held_since_ms):
             raise self._forgotten_deletes_error(request, request.before_ms or request.held_since_ms)
         has_begun = bool(request.keys or request.pieces) or request.held_since_ms is not None
@@ -254,7 +254,7 @@ class DumpService:
     ) -> RestoredKeys:
         """Handle the first request of a run, which may continue an unfinished restore."""
         generations = {bucket: one.number for bucket, one in self._view.generations.known.items()}
-        record = RestoreRecord(self._view.facts.get, request, generations)
+        record = RestoreRecord(self._view.gossip_records.get, request, generations)
         before_ms = request.before_ms
         began_ms = record.began_ms if before_ms is None else None
         if began_ms is not None and self._restores_missing_keys(request):
@@ -268,7 +268,7 @@ class DumpService:
         elif before_ms is None:
             before_ms = now_ms
             if not request.dry_run:
-                await self._restorer.publish(record.beginning_fact(now_ms))
+                await self._restorer.publish(record.beginning_gossip_record(now_ms))
         # A write that is to be undone may still be in a hint.
         behind = await self._reader.wait_for_hints() if request.roll_back else []
         return RestoredKeys([], before_ms, behind, began_ms is not None, generations, held_since_ms)
@@ -279,8 +279,8 @@ class DumpService:
         """Publish `hold` and return its start, if the restore needs it."""
         if request.dry_run or not self._restores_missing_keys(request):
             return None
-        if hold != TombstoneHold.read(self._view.facts.get):
-            await self._restorer.publish(hold.to_fact())
+        if hold != TombstoneHold.read(self._view.gossip_records.get):
+            await self._restorer.publish(hold.to_gossip_record())
         return hold.since_ms
 
     def _flush_error(self, request: RestoreKeysRequest, name: str, began_ms: int) -> BadRequest:

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import SLOTS_TYPE
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
-from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
@@ -47,15 +47,15 @@ from dynamo.features.dumps.rules.contents import (
     RestoreKeysRequest,
 )
 from dynamo.features.dumps.rules.decisions import RestoreRules, decide
-from dynamo.features.dumps.rules.origins import completed_restore_fact, restored_until_ms
+from dynamo.features.dumps.rules.origins import completed_restore_gossip_record, restored_until_ms
 from dynamo.features.dumps.rules.states import DumpedState
 from dynamo.features.dumps.rules.unfinished import RestoreRecord
 from dynamo.node.context import NodeContext
 from dynamo.node.coverage import scans
 from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient, MergedKeyCopies
 from dynamo.node.membership.cluster_time import ClusterTime
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.cluster_view import GOSSIP_RECORDS_MAX, ClusterView
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.paxos.modes import UpdateModeSelector
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, split_batch_reply
 from dynamo.node.requests.key_request import KeyRequest, WriteRequest
@@ -96,7 +96,7 @@ class DumpRestorer:
         replica_client: BulkReplicaClient,
         modes: UpdateModeSelector,
         update: Callable[..., WriteRequest[Any]],
-        publisher: FactPublisher,
+        publisher: GossipRecordPublisher,
     ) -> None:
         self._publisher = publisher
         self._modes = modes
@@ -160,19 +160,23 @@ class DumpRestorer:
 
     async def end_restore(self, request: RestoreKeysRequest) -> None:
         """Record that a restore has ended, so that the same command begins a new one."""
-        for fact in RestoreRecord(self._view.facts.get, request, {}).ending_facts():
-            await self.publish(fact)
+        for record in RestoreRecord(
+            self._view.gossip_records.get, request, {}
+        ).ending_gossip_records():
+            await self.publish(record)
 
     async def record_completion(self, request: RestoreKeysRequest, selection: KeySelection) -> None:
         """Remember that this cluster has had the keys of a dump (`../rules/origins.py`)."""
         if not selection.prefix:
-            fact = completed_restore_fact(request.origin, selection, request.dumped_ms)
-            await self.publish(fact)
+            record = completed_restore_gossip_record(request.origin, selection, request.dumped_ms)
+            await self.publish(record)
 
-    async def publish(self, fact: Fact) -> None:
+    async def publish(self, record: GossipRecord) -> None:
         """Send a record of a restore to all nodes."""
-        with suppress(OutcomeUnknown):  # this node's disk is full, but gossip spreads the fact
-            await self._publisher.publish(fact, peers_max=FACTS_MAX)
+        with suppress(
+            OutcomeUnknown
+        ):  # this node's disk is full, but gossip spreads the gossip record
+            await self._publisher.publish(record, peers_max=GOSSIP_RECORDS_MAX)
 
     async def _restore_batch(
         self,
@@ -289,7 +293,7 @@ class DumpRestorer:
             known_until_ms = NEVER_MS
         else:
             known_until_ms = restored_until_ms(
-                self._view.facts.get, request.origin, request.dumped_ms, bucket
+                self._view.gossip_records.get, request.origin, request.dumped_ms, bucket
             )
         conflicts = properties.conflicts
         if request.dry_run and self._would_keep_siblings(bucket, request.with_siblings):

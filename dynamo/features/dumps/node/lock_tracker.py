@@ -76,7 +76,7 @@ class LockTracker(Part):
 
     def _find_slots(self, _request: FindSlots, incoming: IncomingCall) -> None:
         node = self._node
-        if not node.stores.refill.has_all_data:
+        if not node.stores.rebuild.has_all_data:
             raise Corrupted("some keys may have been lost with the disk")
         node.stores.engine.steps.run_and_respond(
             lambda: SlotsFound(node.lock_resolver.stores_any_slot()), incoming.respond

@@ -19,7 +19,7 @@ from dynamo.core.buckets.property_rules import (
     group_separator_of,
 )
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.fact_json import decode_fact_body, to_json_text
+from dynamo.core.cluster.gossip_record_json import decode_gossip_record_body, to_json_text
 from dynamo.core.cluster.levels import GROUPS_LEVEL
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import BadRequest, CodecError
@@ -142,7 +142,9 @@ def properties_set_at_run_time(entry: BucketEntry, header: DumpHeader, is_own: b
 def decode_entry_properties(entry: BucketEntry) -> Given:
     """The validated properties of an entry. Raises `BadRequest` if they are malformed."""
     try:
-        good, reasons = coerce_properties(decode_fact_body(entry.properties, 2 * JOINED_BYTES_MAX))
+        good, reasons = coerce_properties(
+            decode_gossip_record_body(entry.properties, 2 * JOINED_BYTES_MAX)
+        )
         if reasons:
             raise CodecError(str(reasons))
     except CodecError as error:

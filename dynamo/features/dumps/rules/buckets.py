@@ -23,7 +23,7 @@ from dynamo.core.buckets.property_rules import (
 )
 from dynamo.core.buckets.property_settings import ineffective_property_errors
 from dynamo.core.buckets.quorum_checks import broken_inheritors, excessive_quorums
-from dynamo.core.cluster.fact_json import to_json_text
+from dynamo.core.cluster.gossip_record_json import to_json_text
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.features.dumps.rules.bucket_entries import (
     CLUSTER_SPECIFIC,

@@ -9,7 +9,7 @@
 
 A cluster is identified by its name and founding time, so one that is rebuilt from empty disks is
 another cluster. It records a restore only when that has ended, so an interrupted one can be
-repeated. The record is a gossiped fact for each origin and selection, whose version is the time of
+repeated. The record is a gossip record for each origin and selection, whose version is the time of
 the newest dump.
 """
 
@@ -17,7 +17,7 @@ import hashlib
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.core.cluster.facts import BACKUP, Fact
+from dynamo.core.cluster.gossip_records import BACKUP, GossipRecord
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Bucket
 from dynamo.features.dumps.rules.contents import DumpOrigin, KeySelection, encode
@@ -26,24 +26,36 @@ _NAME_START: Final = BACKUP + b"restored/"
 _INSTANT_BYTES: Final = 8
 
 
-def completed_restore_fact(origin: DumpOrigin, selection: KeySelection, dumped_ms: int) -> Fact:
+def completed_restore_gossip_record(
+    origin: DumpOrigin, selection: KeySelection, dumped_ms: int
+) -> GossipRecord:
     """The record that all selected keys of a dump, which began at `dumped_ms`, were restored."""
-    return Fact(_fact_name(origin, selection), dumped_ms.to_bytes(_INSTANT_BYTES), b"")
+    return GossipRecord(
+        _gossip_record_name(origin, selection), dumped_ms.to_bytes(_INSTANT_BYTES), b""
+    )
 
 
 def restored_until_ms(
-    get_fact: Callable[[bytes], Fact | None], origin: DumpOrigin, dumped_ms: int, bucket: Bucket
+    get_gossip_record: Callable[[bytes], GossipRecord | None],
+    origin: DumpOrigin,
+    dumped_ms: int,
+    bucket: Bucket,
 ) -> int:
     """The latest write time of the dump's keys in `bucket` that earlier restores have covered.
 
     Returns `NEVER_MS` if they have covered the whole dump, and -1 if there was none.
     """
     selections = KeySelection(), KeySelection(bucket.bucket_type), KeySelection(*bucket)
-    facts = filter(None, (get_fact(_fact_name(origin, selection)) for selection in selections))
-    newest_ms = max((int.from_bytes(fact.version[:_INSTANT_BYTES]) for fact in facts), default=-1)
+    gossip_records = filter(
+        None,
+        (get_gossip_record(_gossip_record_name(origin, selection)) for selection in selections),
+    )
+    newest_ms = max(
+        (int.from_bytes(record.version[:_INSTANT_BYTES]) for record in gossip_records), default=-1
+    )
     return NEVER_MS if newest_ms >= dumped_ms else newest_ms
 
 
-def _fact_name(origin: DumpOrigin, selection: KeySelection) -> bytes:
+def _gossip_record_name(origin: DumpOrigin, selection: KeySelection) -> bytes:
     names = (origin.name, origin.born_ms, selection.encoded_key_prefix())
     return _NAME_START + hashlib.blake2b(encode(names), digest_size=16).digest()

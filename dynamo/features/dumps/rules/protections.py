@@ -11,7 +11,7 @@ import enum
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from dynamo.core.buckets.bucket_changes import decode_changes, fact_name_of
+from dynamo.core.buckets.bucket_changes import decode_changes, gossip_record_name_of
 from dynamo.core.buckets.eviction import EvictionPolicy, eviction_of
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.expiry.ttl import lifetime_of
@@ -96,5 +96,5 @@ def has_default_policy(properties: Mapping[str, object]) -> bool:
 
 def was_reset(name: Bucket, registry: PropertyRegistry) -> bool:
     """Whether a bucket's properties were ever reset, which is a choice to follow its type."""
-    fact = registry.remembered.get(fact_name_of(name))
-    return bool(name.bucket) and fact is not None and decode_changes(fact).reset.number > 0
+    record = registry.remembered.get(gossip_record_name_of(name))
+    return bool(name.bucket) and record is not None and decode_changes(record).reset.number > 0

@@ -3,8 +3,8 @@
 A restore keeps the changes that follow its start. Without the record, a second run after an
 interruption would begin later, and undo the writes and deletes that the first run had to keep.
 
-Gossiped facts are never forgotten, so the records reuse a fixed number of facts, called slots. The
-body of a slot is the time at which a restore began, a hash of the generations of its buckets at
+Gossip records are never forgotten, so the records reuse a fixed number of records, called slots.
+The body of a slot is the time at which a restore began, a hash of the generations of its buckets at
 that time, and its ID. It is empty once the restore has ended.
 """
 
@@ -12,7 +12,7 @@ import hashlib
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from dynamo.core.cluster.facts import BACKUP, Fact
+from dynamo.core.cluster.gossip_records import BACKUP, GossipRecord
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.features.dumps.rules.contents import RestoreKeysRequest, encode
 
@@ -27,7 +27,7 @@ class RestoreRecord:
 
     def __init__(
         self,
-        get_fact: Callable[[bytes], Fact | None],
+        get_gossip_record: Callable[[bytes], GossipRecord | None],
         request: RestoreKeysRequest,
         generations: Mapping[bytes, int],
     ) -> None:
@@ -43,7 +43,7 @@ class RestoreRecord:
         self._id = _hash_of(names if request.roll_back else (*names, "merge"))
         # The order depends on the ID, so that simultaneous restores prefer different slots.
         slots = [_NAME_START + bytes([(self._id[0] + at) % _SLOTS]) for at in range(_SLOTS)]
-        self._slots = [get_fact(name) or Fact(name, b"", b"") for name in slots]
+        self._slots = [get_gossip_record(name) or GossipRecord(name, b"", b"") for name in slots]
         self._own = [slot for slot in self._slots if slot.body.endswith(self._id)]
 
     @property
@@ -56,15 +56,15 @@ class RestoreRecord:
         """Whether a selected bucket has been flushed since the unfinished restore began."""
         return not all(slot.body.endswith(self._generations_hash + self._id) for slot in self._own)
 
-    def beginning_fact(self, began_ms: int) -> Fact:
-        """The fact that records a new restore in a free slot, or else in the oldest one."""
+    def beginning_gossip_record(self, began_ms: int) -> GossipRecord:
+        """The record that records a new restore in a free slot, or else in the oldest one."""
         slot = min(self._slots, key=lambda one: one.body)
         return _next_version(
             slot, began_ms.to_bytes(_NUMBER_BYTES) + self._generations_hash + self._id
         )
 
-    def ending_facts(self) -> list[Fact]:
-        """The facts that record the end of the restore."""
+    def ending_gossip_records(self) -> list[GossipRecord]:
+        """The gossip records that record the end of the restore."""
         return [_next_version(slot, b"") for slot in self._own]
 
 
@@ -72,6 +72,6 @@ def _hash_of(value: object) -> bytes:
     return hashlib.blake2b(encode(value), digest_size=_HASH_BYTES).digest()
 
 
-def _next_version(slot: Fact, body: bytes) -> Fact:
+def _next_version(slot: GossipRecord, body: bytes) -> GossipRecord:
     number = int.from_bytes(slot.version[:_NUMBER_BYTES]) + 1
-    return Fact(slot.name, number.to_bytes(_NUMBER_BYTES), body)
+    return GossipRecord(slot.name, number.to_bytes(_NUMBER_BYTES), body)

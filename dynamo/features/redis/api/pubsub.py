@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from dynamo.api.logins import ConnectionOrigin, LoginChecker, LoginCredentials
-from dynamo.core.cluster.facts import USER, Fact
+from dynamo.core.cluster.gossip_records import USER, GossipRecord
 from dynamo.core.support.work_units import WorkCounter
 from dynamo.core.users.channels import ChannelGrants
 from dynamo.core.users.permissions import Permission
@@ -44,7 +44,7 @@ class PubSub:
         self._subscriptions: dict[SubscriberCallbacks, dict[Topic, LoginCredentials | None]] = {}
         self.require_capacity = node.installed[Broker].require_send_capacity
         self.confirmed = node.installed[Broker].feed.wait_until_confirmed
-        node.view.on_change.append(self._on_fact)
+        node.view.on_change.append(self._on_gossip_record)
 
     def require_usable(self) -> None:
         """Raise `NotReady` unless clients may use channels."""
@@ -138,14 +138,14 @@ class PubSub:
             self._subscriptions.pop(recipient, None)
         return bool(ended)
 
-    def _on_fact(self, fact: Fact) -> None:
+    def _on_gossip_record(self, record: GossipRecord) -> None:
         """When gossip changes a user, disconnect that user's subscribers that have lost a grant.
 
         Grants are otherwise checked at each command, and a subscriber may never send another.
         """
-        if fact.name[:1] != USER:
+        if record.name[:1] != USER:
             return
-        user = fact.name[1:].decode()
+        user = record.name[1:].decode()
         for recipient, held in list(self._subscriptions.items()):
             of_user = ((login, to) for to, login in held.items() if login and login.user == user)
             if not all(self._is_granted(login, topic) for login, topic in of_user):

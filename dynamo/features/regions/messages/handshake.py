@@ -14,7 +14,7 @@ import msgspec
 from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.facts import RegionFacts
+from dynamo.core.regions.gossip_records import RegionGossipRecords
 from dynamo.core.regions.region_config import Name, RegionId
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, encode_frame
@@ -40,8 +40,8 @@ class RegionHello(msgspec.Struct, frozen=True):
         slot: tells its connections to one region apart.
         can: the highest feature level that its release supports.
         at: the feature level at which its cluster runs.
-        own_mark: its region's highest rollback counter (`core/regions/facts.py`), which some of its
-            nodes may not have stored yet.
+        own_mark: its region's highest rollback counter (`core/regions/gossip_records.py`), which
+            some of its nodes may not have stored yet.
         your_mark: the highest counter that all nodes of the other region are known to have stored.
     """
 
@@ -79,7 +79,7 @@ class RegionHandshakeParty:
     def __init__(
         self,
         node_id: NodeId,
-        facts: RegionFacts,
+        gossip_records: RegionGossipRecords,
         program: Callable[[], ReleaseInfo],
         unfit: Callable[[], str],
         *,
@@ -89,7 +89,7 @@ class RegionHandshakeParty:
         self.node_id = node_id
         self.answered: dict[NodeId, tuple[RegionId, str]] = {}
         self.expulsions: dict[RegionId, str] = {}
-        self._facts = facts
+        self._gossip_records = gossip_records
         self._program = program
         self._unfit = unfit
         self._has_tls = has_tls
@@ -102,17 +102,17 @@ class RegionHandshakeParty:
         return self._why_excluded(region, node, "that region") or self._why_paused(region)
 
     def _why_paused(self, region: RegionId) -> str:
-        region_config = self._facts.region_config
+        region_config = self._gossip_records.region_config
         known = region_config.regions[region]
         if known.state == "paused":
             return f"{region_config.name} has paused replication with {known.card.name}"
         return ""
 
     def _why_excluded(self, region: RegionId, node: str, name: str) -> str:
-        region_config = self._facts.region_config
+        region_config = self._gossip_records.region_config
         known = region_config.regions.get(region)
         here = region_config.name or "this cluster"
-        if not region_config.me and self._facts.fences.prefixes_fenced_by_restore:
+        if not region_config.me and self._gossip_records.fences.prefixes_fenced_by_restore:
             return (
                 "a backup or clone is running at its address; remove it with `dynamo region remove`"
                 " here, then add it as a new region"
@@ -126,8 +126,8 @@ class RegionHandshakeParty:
         return self._unfit()
 
     def _check_greeting(self, theirs: RegionHello, proven: str | None) -> str:
-        region_config = self._facts.region_config
-        counters = self._facts.rollback_counters
+        region_config = self._gossip_records.region_config
+        counters = self._gossip_records.rollback_counters
         mine = self._program()
         if refusal := self._why_excluded(theirs.region, theirs.node, theirs.name):
             return refusal
@@ -156,8 +156,8 @@ class RegionHandshakeParty:
         return self._why_paused(theirs.region)
 
     def _frame(self, kind: str | bool, region: RegionId, slot: int) -> bytes:
-        region_config = self._facts.region_config
-        counters = self._facts.rollback_counters
+        region_config = self._gossip_records.region_config
+        counters = self._gossip_records.rollback_counters
         program = self._program()
         who = region_config.me, region_config.name, self.node_id, region, slot
         mine = RegionHello(
@@ -174,9 +174,11 @@ class RegionHandshakeParty:
     def encode_hello(self, wanted: NodeId) -> bytes:
         """Encode the hello, the first frame that the dialling node sends."""
         name, slot = wanted.split("/")
-        self._rollback_counters_sent[wanted] = self._facts.rollback_counters.own
+        self._rollback_counters_sent[wanted] = self._gossip_records.rollback_counters.own
         return self._frame(
-            "region", self._facts.region_config.region_named(name) or RegionId(""), int(slot)
+            "region",
+            self._gossip_records.region_config.region_named(name) or RegionId(""),
+            int(slot),
         )
 
     def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> PeerProcess:
@@ -192,7 +194,7 @@ class RegionHandshakeParty:
                 wanted, proven, "".join(filter(str.isprintable, str(rest[1])[:500]))
             )
         theirs = _greeting_in(rest, True)
-        if theirs.region != self._facts.region_config.region_named(wanted.split("/")[0]):
+        if theirs.region != self._gossip_records.region_config.region_named(wanted.split("/")[0]):
             raise HandshakeRefused(f"a different cluster is listening at the address of {wanted}")
         if refusal := self._check_greeting(theirs, proven):
             raise self._refusal_error(wanted, proven, refusal)
@@ -204,7 +206,7 @@ class RegionHandshakeParty:
 
         Records a permanent refusal if it is provably the region's.
         """
-        region_config = self._facts.region_config
+        region_config = self._gossip_records.region_config
         name = wanted.split("/")[0]
         region = region_config.region_named(name) or RegionId("")
         is_proven = any(name.startswith(f"{region}/") for name in (proven or "").split())
@@ -216,7 +218,8 @@ class RegionHandshakeParty:
         # risen since the hello was sent. A refusal then proves no rollback.
         is_current = (
             not self._unfit()
-            and self._rollback_counters_sent.get(wanted) == self._facts.rollback_counters.own
+            and self._rollback_counters_sent.get(wanted)
+            == self._gossip_records.rollback_counters.own
         )
         if is_for_good and is_current and (is_proven or not self._has_tls):
             self.expulsions[region] = reason

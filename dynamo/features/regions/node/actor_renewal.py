@@ -11,7 +11,7 @@ of a region config changes the seal, and no later region config has the old seal
 
 from collections.abc import Iterable
 
-from dynamo.core.regions.facts import NodePauseActors
+from dynamo.core.regions.gossip_records import NodePauseActors
 from dynamo.features.regions.node.local_region import LocalRegion
 from dynamo.features.regions.node.tombstone_collection import CrossRegionClockPoller
 from dynamo.node.membership.cluster_view import ClusterView
@@ -42,4 +42,6 @@ class ActorRenewer:
         dot_generator = self._objects.dot_generator
         if seals and (dot_generator.actor, seals) not in inner.actors[-1:]:
             dot_generator.renew_actor()
-            await self._local.publish(inner.with_actor(dot_generator.actor, seals).to_fact(view.me))
+            await self._local.publish(
+                inner.with_actor(dot_generator.actor, seals).to_gossip_record(view.me)
+            )

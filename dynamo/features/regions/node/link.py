@@ -2,7 +2,7 @@
 
 A contact is any node whose address is on a region's card. If it fails, the next one is dialled.
 Frames, calls and the age limit of messages are those between peers, but the port, the handshake and
-the handlers are not. So another region cannot ask for gossiped facts, reports or hints.
+the handlers are not. So another region cannot ask for gossip records, reports or hints.
 """
 
 import asyncio

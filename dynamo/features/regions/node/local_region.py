@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
-from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import REGION_CONFIG_BYTES_MAX, RegionConfig, RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
@@ -17,8 +17,8 @@ from dynamo.features.regions.messages.requests import RegionPut, RegionStored
 from dynamo.features.regions.node.link import RegionLink
 from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.cluster_view import GOSSIP_RECORDS_MAX, ClusterView
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
 from dynamo.node.streaming.state_puller import state_cost_units
 from dynamo.node.tasks import wait_for_event
@@ -45,7 +45,7 @@ class LocalRegion:
         view: ClusterView,
         objects: ObjectStore,
         send: Send,
-        publisher: FactPublisher,
+        publisher: GossipRecordPublisher,
         link: RegionLink,
     ) -> None:
         self.counts = LinkCounters()
@@ -180,24 +180,27 @@ class LocalRegion:
             replies[node] = reply
         return replies
 
-    async def publish(self, fact: Fact) -> None:
-        """Store and gossip a fact. A slow disk is no error here: the fact is stored later."""
+    async def publish(self, gossip_record: GossipRecord) -> None:
+        """Store and gossip a record. A slow disk is no error here: the record is stored later."""
         with suppress(OutcomeUnknown):
-            await self._publisher.publish(fact, peers_max=FACTS_MAX)
+            await self._publisher.publish(gossip_record, peers_max=GOSSIP_RECORDS_MAX)
 
     async def publish_config(self, region_config: RegionConfig) -> None:
         """Publish a region config that an operator has changed.
 
         Raises:
             BadRequest: the region config is too large.
-            RequestError: as for `FactPublisher.publish`.
+            RequestError: as for `GossipRecordPublisher.publish`.
         """
         if region_config != self.config:
-            if len((fact := region_config.to_fact()).body) > REGION_CONFIG_BYTES_MAX:
+            if (
+                len((gossip_record := region_config.to_gossip_record()).body)
+                > REGION_CONFIG_BYTES_MAX
+            ):
                 raise BadRequest(
                     "the cluster has reached its lifetime limit on regions and replicated buckets"
                 )
-            await self._publisher.publish(fact, peers_max=FACTS_MAX)
+            await self._publisher.publish(gossip_record, peers_max=GOSSIP_RECORDS_MAX)
 
     async def pause_after_sending(self, states: Sequence[bytes]) -> None:
         """Pause after anti-entropy has sent states, to spare client requests and the link."""

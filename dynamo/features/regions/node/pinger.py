@@ -90,9 +90,9 @@ class RegionPinger:
 
     async def _update_fence(self, region: RegionId, *, has_answered: bool) -> None:
         """Record whether a region refuses this one for good (`core/regions/fences.py`)."""
-        facts = self._view.regions
-        facts.record_ping(region, answers=self._link.is_up(region))
-        known = facts.fences.refusal_reason_of_region(region)
+        gossip_records = self._view.regions
+        gossip_records.record_ping(region, answers=self._link.is_up(region))
+        known = gossip_records.fences.refusal_reason_of_region(region)
         refusal = self._link.expulsions.pop(region, known)
         if (reason := "" if has_answered else refusal) != known:
             log.warning(
@@ -101,17 +101,21 @@ class RegionPinger:
                 extra={"reason": reason, "region": self._local.config.name_of(region)},
             )
             with suppress(Overloaded):  # the next refused dial leads to another try
-                await self._local.publish(facts.fences.refusal_fact(region, reason))
+                await self._local.publish(
+                    gossip_records.fences.refusal_gossip_record(region, reason)
+                )
 
     async def _apply_pong(self, region: RegionId, pong: RegionPingReply, took_ms: int) -> None:
-        facts = self._view.regions
+        gossip_records = self._view.regions
         heard = self.remote_statuses[region]
         heard.terms = dict(zip(pong.origins, pong.terms, strict=False))
         # The remote clock was read at some time during the ping. Take the smallest skew that fits,
         # so that a slow link does not look like a wrong clock.
         least_ms = pong.now_ms - self._time.now_ms()
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms)
-        facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
+        gossip_records.received_ms[region] = max(
+            gossip_records.received_ms.get(region, 0), pong.delivered_ms
+        )
         self._record_receipts(region, pong)
         shares = (share for share in self._local.config.shares.values() if region in share.among)
         is_agreed = all(
@@ -129,14 +133,14 @@ class RegionPinger:
 
     def _record_receipts(self, region: RegionId, pong: RegionPingReply) -> None:
         """Advance what a region has confirmed (`core/regions/confirmations.py`)."""
-        facts = self._view.regions
+        gossip_records = self._view.regions
         stragglers_ms = max(pong.stragglers_ms, round(1000 * self._ctx.cluster.stragglers_s_max))
         for origin, there_ms in zip(pong.origins, pong.received_ms, strict=False):
             if share := self._local.config.share_with_region(origin, region):
                 # This region must have received the writes too, since it also makes updates.
-                here_ms = facts.expiries_final_until_ms(share.prefix, self._time.now_ms())
+                here_ms = gossip_records.expiries_final_until_ms(share.prefix, self._time.now_ms())
                 receipt = DeliveryReport(pong.now_ms, min(there_ms, here_ms))
-                facts.confirmations[origin, region].record(
+                gossip_records.confirmations[origin, region].record(
                     receipt, pong.delivered_ms, stragglers_ms
                 )
 
@@ -151,4 +155,4 @@ class RegionPinger:
         )
         if card != known.card:
             known = replace(known, card=card, version=known.version + 1)
-        self._view.merge_fact(self._local.config.with_region(known).to_fact())
+        self._view.merge_gossip_record(self._local.config.with_region(known).to_gossip_record())

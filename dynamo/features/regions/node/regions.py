@@ -11,11 +11,11 @@ from typing import Final
 
 from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_PREFIX
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
-from dynamo.core.cluster.facts import MEMBER, Fact
+from dynamo.core.cluster.gossip_records import MEMBER, GossipRecord
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.encoding.codec import decode_siblings, encode_context
 from dynamo.core.encoding.session_tokens import SessionEntry
-from dynamo.core.regions.facts import are_actors_from_region_pause
+from dynamo.core.regions.gossip_records import are_actors_from_region_pause
 from dynamo.core.regions.region_config import NAME, RegionId, Share, ShareStage
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
@@ -38,8 +38,8 @@ from dynamo.features.regions.node.tombstone_collection import CrossRegionClockPo
 from dynamo.node.context import NodeContext
 from dynamo.node.flush.flusher import Flusher
 from dynamo.node.membership.cluster_time import ClusterTime
-from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.part import Part
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.tasks import Tasks
@@ -63,8 +63,8 @@ class RegionReplication:
         ctx: NodeContext,
         services: RegionServices,
         time: ClusterTime,
-        facts: FactStore,
-        publisher: FactPublisher,
+        gossip_records: GossipRecordStore,
+        publisher: GossipRecordPublisher,
         flusher: Flusher,
         collectors: Sequence[TombstoneCollector],
         session_search: SessionSearch,
@@ -83,7 +83,7 @@ class RegionReplication:
         self._share_joiner = ShareJoiner(ctx, services.local, services.link)
         self._actor_renewer = ActorRenewer(services.view, services.stores.objects, services.local)
         self._rollback_guard = RollbackGuard(
-            ctx, services.view, facts, services.local, self._relay, tasks
+            ctx, services.view, gossip_records, services.local, self._relay, tasks
         )
         self._rounds: dict[bytes, CrossRegionClockPoller] = {}
         self._pinger = RegionPinger(
@@ -140,12 +140,12 @@ class RegionReplication:
     async def start(self) -> None:
         """Start the jobs, and listen for other regions.
 
-        The gossiped facts on this node's disk must have been loaded first.
+        The gossip records on this node's disk must have been loaded first.
 
         Raises:
             OSError: the address for other regions cannot be used.
         """
-        self._view.on_change.append(self._on_fact)
+        self._view.on_change.append(self._on_gossip_record)
         self._follow_config()
         if self._config.link_port:
             await self._link.listen(self._config.link_address)
@@ -153,7 +153,7 @@ class RegionReplication:
     async def close(self) -> None:
         """End all jobs and connections."""
         self._view.on_change[:] = [
-            callback for callback in self._view.on_change if callback != self._on_fact
+            callback for callback in self._view.on_change if callback != self._on_gossip_record
         ]
         for tasks in (self._tasks, *(channel.tasks for channel in self.channels)):
             await tasks.close()
@@ -162,10 +162,10 @@ class RegionReplication:
 
     # -- the region config -------------------------------------------------------------------------
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name == NAME:
+    def _on_gossip_record(self, record: GossipRecord) -> None:
+        if record.name == NAME:
             self._follow_config()
-        elif fact.name[:1] == MEMBER and self._view.is_removed(decode_member(fact).node_id):
+        elif record.name[:1] == MEMBER and self._view.is_removed(decode_member(record).node_id):
             for channel in self.channels:  # the removed node's outbox is lost
                 channel.outbox.require_resync(-math.inf, self._ctx.clock_s())
 

@@ -52,7 +52,7 @@ class TombstoneRelay:
             raise NotReady(f"{region_config.name} no longer replicates the bucket")
         terms = self._local.share_settings_hash(region_config.shares[origin])
         members = view.members_hash
-        fingerprint = view.facts.fingerprint(NAME) or b""
+        fingerprint = view.gossip_records.fingerprint(NAME) or b""
         clocks = await self._local.ask_all(TombstoneClockPoll())
         for node, clock in clocks.items():
             if clock.members != members:

@@ -12,8 +12,8 @@ is refused. A refused region takes part in no poll, so its counter never catches
 
 import asyncio
 
-from dynamo.core.cluster.facts import Fact
-from dynamo.core.regions.facts import ROLLBACK_COUNTERS, RollbackCounters
+from dynamo.core.cluster.gossip_records import GossipRecord
+from dynamo.core.regions.gossip_records import ROLLBACK_COUNTERS, RollbackCounters
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.features.regions.messages.requests import StoreRollbackCounters
@@ -23,7 +23,7 @@ from dynamo.features.regions.node.tombstone_collection import in_flight_wait_s
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.tasks import Tasks
 
@@ -35,7 +35,7 @@ class RollbackGuard(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        facts: FactStore,
+        gossip_records: GossipRecordStore,
         local: LocalRegion,
         relay: TombstoneRelay,
         tasks: Tasks,
@@ -44,7 +44,7 @@ class RollbackGuard(Part):
         self._local = local
         self._view = view
         self._relay = relay
-        self._fact_store = facts
+        self._gossip_record_store = gossip_records
         self._tasks = tasks
 
     def handlers(self) -> Handlers:
@@ -56,8 +56,8 @@ class RollbackGuard(Part):
 
     async def _store(self, request: StoreRollbackCounters, incoming: IncomingCall) -> None:
         try:
-            self._view.merge_fact(Fact(ROLLBACK_COUNTERS, b"", request.marks))
-            await self._fact_store.save_durably(ROLLBACK_COUNTERS)
+            self._view.merge_gossip_record(GossipRecord(ROLLBACK_COUNTERS, b"", request.marks))
+            await self._gossip_record_store.save_durably(ROLLBACK_COUNTERS)
         except DynamoError as error:
             incoming.respond(error)
         else:
@@ -66,7 +66,9 @@ class RollbackGuard(Part):
     def remember_counter(self, region: RegionId, counter: int) -> None:
         """Record that all nodes of a region have stored this value of its rollback counter."""
         if counter > self._view.regions.rollback_counters.stored.get(region, 0):
-            self._view.merge_fact(RollbackCounters(stored={region: counter}).to_fact())
+            self._view.merge_gossip_record(
+                RollbackCounters(stored={region: counter}).to_gossip_record()
+            )
 
     async def raise_counter_if_polled(self) -> None:
         """Sleep, then raise the rollback counter if tombstone collection has polled this region.
@@ -74,16 +76,19 @@ class RollbackGuard(Part):
         Does nothing if another node has raised it meanwhile.
         """
         ctx = self._ctx
-        facts = self._view.regions
-        before = facts.rollback_counters.stored.get(self._local.config.me, 0)
+        gossip_records = self._view.regions
+        before = gossip_records.rollback_counters.stored.get(self._local.config.me, 0)
         await asyncio.sleep(in_flight_wait_s(ctx.cluster.stragglers_s_max) / 4)
         is_asked = self._relay.is_asked
         self._relay.is_asked = False
-        if is_asked and facts.rollback_counters.stored.get(self._local.config.me, 0) == before:
+        if (
+            is_asked
+            and gossip_records.rollback_counters.stored.get(self._local.config.me, 0) == before
+        ):
             counter = before + 1
             try:
                 await self._local.ask_all(
-                    StoreRollbackCounters(RollbackCounters(own=counter).to_fact().body)
+                    StoreRollbackCounters(RollbackCounters(own=counter).to_gossip_record().body)
                 )
             except DynamoError:  # no tombstone is collected while a node does not answer
                 return

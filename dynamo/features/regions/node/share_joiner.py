@@ -76,5 +76,5 @@ class ShareJoiner:
                 extra={"share": str(share), "stage": stage.name.lower()},
             )
             await self._local.publish(
-                region_config.with_share(replace(share, stage=stage)).to_fact()
+                region_config.with_share(replace(share, stage=stage)).to_gossip_record()
             )

@@ -30,7 +30,7 @@ import msgspec
 from dynamo.core.encoding.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import cancels_writes_until_ms
-from dynamo.core.regions.facts import are_actors_from_region_pause
+from dynamo.core.regions.gossip_records import are_actors_from_region_pause
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.features.regions.messages.requests import (

@@ -15,7 +15,14 @@ from dynamo.api.buckets import BucketService
 from dynamo.api.logins import LoginChecker, LoginCredentials
 from dynamo.api.objects import ObjectService
 from dynamo.core import watch_limits as limits
-from dynamo.core.cluster.facts import GENERATION, PROPERTIES, REGIONS, TYPE, USER, Fact
+from dynamo.core.cluster.gossip_records import (
+    GENERATION,
+    PROPERTIES,
+    REGIONS,
+    TYPE,
+    USER,
+    GossipRecord,
+)
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.core.users.permissions import Permission
@@ -84,7 +91,7 @@ class WatchService(OpenStreams):
         self._subscriber.on_change.append(self._topics.on_change)
         self._subscriber.on_gap.append(self._topics.check_interests)
         self._subscriber.on_confirmed.append(self._on_confirmed)
-        node.view.on_change.append(self._on_fact)
+        node.view.on_change.append(self._on_gossip_record)
         node.view.on_return.append(self._topics.check_unsettled)
         node.view.on_placement.append(self._topics.check_unsettled)
 
@@ -256,10 +263,10 @@ class WatchService(OpenStreams):
             return [node for node in self._unreachable if node in route.preference.primaries]
         return self._unreachable
 
-    def _on_fact(self, fact: Fact) -> None:
-        kind = fact.name[:1]
+    def _on_gossip_record(self, record: GossipRecord) -> None:
+        kind = record.name[:1]
         if kind == USER:
-            user = fact.name[1:].decode()
+            user = record.name[1:].decode()
             for watch in list(self._slots_by_watch):
                 if watch.credentials is not None and watch.credentials.user == user:
                     self._check_grants(watch)

@@ -71,7 +71,7 @@ def _can_resume_after(error: DynamoError) -> bool:
 
 
 def may_have_large_reply(request: Request[Any]) -> bool:
-    """Whether a request can return states, chunks, or a long list of keys or gossiped records."""
+    """Whether a request can return states, chunks, or a long list of keys or gossip records."""
     clock_only = getattr(request, "version_only", False)
     is_clock_only = all(clock_only) if isinstance(clock_only, list) else clock_only
     return request.has_large_reply and not is_clock_only

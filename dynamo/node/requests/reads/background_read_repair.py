@@ -59,7 +59,7 @@ class BackgroundReadRepair:
             return
         clock = next(iter(read.clocks.values()))
         for node in read.choice.bits:
-            if node not in read.replies and node not in read.route.preference.newcomers:
+            if node not in read.replies and node not in read.route.preference.joining_replicas:
                 self._schedule_check(node, read.key, clock, read.quorum.n)
 
     def _schedule_check(self, node: NodeId, key: bytes, clock: bytes, n: int) -> None:

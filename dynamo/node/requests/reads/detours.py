@@ -69,7 +69,9 @@ class ReadRouter:
         usable = usable.difference(stragglers, read.failures(), self._excluded)
         if not quorum.sloppy or self._meet_quorum(usable & set(preference.primaries), preference):
             usable.intersection_update(preference.primaries)
-        primaries = set(preference.primaries).difference(preference.newcomers, self._excluded)
+        primaries = set(preference.primaries).difference(
+            preference.joining_replicas, self._excluded
+        )
         if usable.isdisjoint(primaries) and not self._detector.are_silent(
             primaries & self._view.reachable, LAST_PRIMARY_SILENCE
         ):

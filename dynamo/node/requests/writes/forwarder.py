@@ -188,7 +188,10 @@ class WriteForwarder:
             if may_waive and request.steps.needs_local_copy(request):
                 return is_primary  # otherwise ask the primaries again, without the built-in `dw`
             return is_primary or quorum.sloppy
-        others = self._view.reachable & {*route.preference.stand_ins, *route.preference.newcomers}
+        others = self._view.reachable & {
+            *route.preference.stand_ins,
+            *route.preference.joining_replicas,
+        }
         are_enough = route.preference.quorum_size_of(others) >= quorum.awaited_acks
         has_others = is_primary or (are_enough and not quorum.pw)
         return quorum.sloppy and request.steps.may_skip_overloaded(request) and has_others
@@ -282,7 +285,7 @@ class WriteForwarder:
             raise DeadlineExceeded
         if is_lost:
             raise OutcomeUnknown(f"lost the connection to {node}, which was coordinating the write")
-        reply.receipt = ""  # the client gets only the validated receipt in the trace
+        reply.receipt = ""  # the client gets only the validated trace in the trace
         raise reply
 
     def _build_message(
@@ -322,6 +325,8 @@ def _waive_preferred_acks(request: AnyWriteRequest, refusal: DynamoError) -> boo
 
 def primaries_before_me(me: NodeId, route: Route) -> list[NodeId]:
     """The primaries that precede `me` in the route, except those still copying the partition."""
-    newcomers = route.preference.newcomers
-    nodes = [node for node, primary in route.slots if primary is None and node not in newcomers]
+    joining_replicas = route.preference.joining_replicas
+    nodes = [
+        node for node, primary in route.slots if primary is None and node not in joining_replicas
+    ]
     return list(takewhile(me.__ne__, nodes))

@@ -31,4 +31,4 @@ class WriteHooks(Protocol):
         """Whether an encoded state is a large collection's root record, without its chunks."""
 
     def paxos_term_of(self, stamp: bytes) -> int | None:
-        """The Paxos term in a write's stamp, for its receipt; None without one."""
+        """The Paxos term in a write's stamp, for its trace; None without one."""

@@ -61,8 +61,8 @@ class Operator:
         # Write before reading, because read repair would show a node the dots that it has lost.
         await asyncio.gather(*(put(world, name, key, values[name], WRITE) for name in names))
         # An emptied node does not count towards read quorums until it has been rebuilt.
-        refills = [world.node(name).stores.refill for name in names]
-        await until(lambda: all(refill.has_all_data for refill in refills), within_s=120)
+        rebuilds = [world.node(name).stores.rebuild for name in names]
+        await until(lambda: all(rebuild.has_all_data for rebuild in rebuilds), within_s=120)
         seen = seen_in(await get(world, names[0], key, READ))
         await put(world, names[0], key, f"merged/{self._rounds}", WRITE, context=seen.context)
         if lost := {*values.values()} - seen.values:

@@ -150,7 +150,7 @@ def draw(seed: int, features: Mapping[str, type] = FEATURES) -> Plan:
             plan = replace(plan, troubles=replace(plan.troubles, kinds=kinds))
         if choice < 0.3:
             accidents += rng.sample(ROLLBACKS, rng.randint(1, 2))
-        # No node can tell a sole seed without its disk, and a newcomer, from a new cluster.
+        # No node can tell a sole seed without its disk, and a joining replica, from a new cluster.
         if plan.troubles.loser == "n1" and plan.reshapes.kinds and plan.options.seeds == 1:
             plan = replace(plan, options=replace(plan.options, seeds=2))
     # An empty disk joins whichever cluster reaches it first.

@@ -120,8 +120,10 @@ class DrawnCluster(Part):
         found = world.describe_disagreements() + hint_accounting_errors(world)
         for find in (convergence_problems, misplaced_copies, wrong_trees):
             found += [text for n, keys in by_n.items() for text in find(world, keys, n)]
-        refilling = [node for node in world.running_nodes() if not node.stores.refill.has_all_data]
-        return found + [f"{node.view.me} has no vote yet" for node in refilling]
+        rebuilding = [
+            node for node in world.running_nodes() if not node.stores.rebuild.has_all_data
+        ]
+        return found + [f"{node.view.me} has no vote yet" for node in rebuilding]
 
 
 class OverlappingFaults(Fault):

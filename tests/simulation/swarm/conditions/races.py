@@ -18,7 +18,7 @@ from dynamo.core.ids import Key
 from tests.simulation.support.calm import TRIES_MAX
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.copies import hints
-from tests.simulation.support.service import ANY, REFILLED_S, SETTLED_S
+from tests.simulation.support.service import ANY, REBUILT_S, SETTLED_S
 from tests.simulation.swarm.conditions.clients import with_bucket_types
 from tests.simulation.swarm.conditions.http_ports import HttpPorts, path_of
 from tests.simulation.swarm.features.clients import FeatureClients
@@ -158,7 +158,7 @@ class RaceClients(FeatureClients):
             all(one.changed_s <= since_s - SETTLED_S for one in (*world.machines.values(), *links))
             and not any(link.cut for link in links)
             and all(one.is_serving and not (one.is_paused or one.is_sick) for one in running)
-            and all(one.lost_s <= since_s - REFILLED_S for one in running)
+            and all(one.lost_s <= since_s - REBUILT_S for one in running)
             and all(
                 (world.peer_status(one.name, other.name) == "up") == bool(other.node)
                 for one in running

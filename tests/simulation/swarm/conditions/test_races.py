@@ -66,15 +66,15 @@ def test_each_race_has_one_winner_whose_value_persists(seed, trouble):
 def test_node_without_partitions_is_promised_writes_only_beside_a_member(companions, is_promised):
     async def scenario(world):
         await world.start_all()
-        await world.start(newcomer := world.add_machine(join="ask"))
+        await world.start(joining_replica := world.add_machine(join="ask"))
         await asyncio.sleep(1)
-        side = {newcomer, *companions}
+        side = {joining_replica, *companions}
         for source, target in permutations(world.names, 2):
             if (source in side) != (target in side):
                 world.network.cut(source, target, Cut.DROP)
         await asyncio.sleep(SETTLED_S + 1)
         clients = RaceClients(world, None)
-        clients._any_node = lambda: newcomer
+        clients._any_node = lambda: joining_replica
         while sum(key.bucket_type.decode() == ALWAYS_WRITABLE for key in clients.keys) < 3:
             await clients.race_for_a_key()
         assert not world.service.broken_rules()

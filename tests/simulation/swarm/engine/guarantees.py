@@ -77,7 +77,7 @@ class Request:
 
 
 class GuaranteeTable:
-    """Decides from the faults alone, and not from the nodes' opinions, what a request is due."""
+    """Decides what a request is due from the faults alone, not from the nodes' own views."""
 
     def __init__(self, site):
         self._site = site

@@ -263,7 +263,7 @@ class RoundClock:
 
 def _has_all_it_can_get(node):
     """A rebuild needs anti-entropy."""
-    return node.stores.refill.has_all_data or not node.ctx.repairs.anti_entropy
+    return node.stores.rebuild.has_all_data or not node.ctx.repairs.anti_entropy
 
 
 def path_of(bucket: Bucket):

@@ -100,7 +100,7 @@ class Balancers(GuardClients):
         masters = {lines[2] for lines in sentinels.values() if lines[:1] == ["*2"]}
         if stored:
             self._note("/ready?quorum=http", second, for_http, stored)
-        # Plain `/ready` tells a rolling restart to wait for a refill or a new certificate.
+        # Plain `/ready` tells a rolling restart to wait for a rebuild or a new certificate.
         if stored and self.plan.trigger not in ("wipe", "certificate"):
             self._note("/ready", second, ready, stored)
         if counted & larger_side:

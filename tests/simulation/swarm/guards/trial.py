@@ -79,8 +79,8 @@ async def _build(world, plan):
 
 
 def _is_repaired(world):
-    """Whether no hint waits, no refill goes on, and no probation either."""
+    """Whether no hint waits, no rebuild goes on, and no probation either."""
     return not any(
-        node.stores.hints.hint_count or node.stores.refill.source_count_left or node.view.lagging
+        node.stores.hints.hint_count or node.stores.rebuild.source_count_left or node.view.lagging
         for node in world.running_nodes()
     )

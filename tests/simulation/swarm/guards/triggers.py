@@ -139,7 +139,9 @@ class Triggers:
         nodes = self._world.running_nodes()
         newest = max((node.view.placement for node in nodes), key=lambda one: one.epoch)
         for node in nodes:
-            node.view.merge_fact(replace(newest, epoch=newest.epoch + 1).to_fact())
+            node.view.merge_gossip_record(
+                replace(newest, epoch=newest.epoch + 1).to_gossip_record()
+            )
         await asyncio.sleep(lasts_s)
         machine.disk.exhausted = False
 

@@ -44,8 +44,8 @@ class Members:
     def placement(self):
         """The newest placement that any node has used."""
         placements = self._world.placements
-        [fact] = placements[max(placements, key=lambda version: (-version[0], version[1]))]
-        return decode_placement(fact)
+        [record] = placements[max(placements, key=lambda version: (-version[0], version[1]))]
+        return decode_placement(record)
 
     @property
     def counts_machines(self):

@@ -67,16 +67,16 @@ class ClusterEvents:
 
     async def wipe(self):
         world = self._world
-        await self._refilled()
+        await self._rebuilt()
         world.crash(name := self._rng.choice(world.names))
         world.wipe(name)
         await world.start(name)
-        await self._refilled()
+        await self._rebuilt()
 
-    async def _refilled(self):
+    async def _rebuilt(self):
         def is_over():
             return all(
-                one.is_serving and one.stores.refill.has_all_data
+                one.is_serving and one.stores.rebuild.has_all_data
                 for one in self._world.running_nodes()
             )
 

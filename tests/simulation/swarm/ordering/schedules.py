@@ -62,7 +62,7 @@ HELD_AFTER_S = 0.06
 """By then a command has come to the message that is held back."""
 
 STUCK_AFTER_S = 2.0
-"""By then a refill or a move has done all that it can without the promises that are withheld."""
+"""By then a rebuild or a move has done all that it can without the promises that are withheld."""
 
 _SMALL = OrderingPlan(repairs=False).options
 OPTIONS = replace(
@@ -248,7 +248,7 @@ class SchedulePlayer:
             await asyncio.sleep(STUCK_AFTER_S)
             return
         await world.start_all()
-        await until(lambda: world.node(name).stores.refill.has_all_data, within_s=60)
+        await until(lambda: world.node(name).stores.rebuild.has_all_data, within_s=60)
 
     async def _wipe(self, letter):
         await self._restart(letter, wipes=True)

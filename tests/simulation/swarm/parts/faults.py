@@ -219,7 +219,7 @@ class LoseDisk(Kill):
         await super().restart()
 
         def is_rebuilt():
-            return machine.is_serving and machine.node.stores.refill.has_all_data
+            return machine.is_serving and machine.node.stores.rebuild.has_all_data
 
         await until(
             lambda: machine.is_retired or is_rebuilt(), within_s=RECOVERY_S_MAX, every_s=0.2

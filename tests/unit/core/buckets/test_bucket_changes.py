@@ -10,14 +10,19 @@ from hypothesis import strategies as st
 from dynamo.core.buckets.bucket_changes import (
     JOINED_BYTES_MAX,
     BucketChanges,
-    bucket_of_fact_name,
+    bucket_of_gossip_record_name,
     decode_changes,
     empty_bucket_changes,
     encode_changes,
-    merge_bucket_change_facts,
+    merge_bucket_change_gossip_records,
 )
-from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
-from dynamo.core.cluster.facts import FACT_BYTES_MAX, Fact, RecordRevision, encode_fact
+from dynamo.core.cluster.gossip_record_json import BODY_BYTES_MAX
+from dynamo.core.cluster.gossip_records import (
+    GOSSIP_RECORD_BYTES_MAX,
+    GossipRecord,
+    RecordRevision,
+    encode_gossip_record,
+)
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import CodecError
 from tests.search import sized
@@ -30,13 +35,13 @@ NAME = b"p\7defaultb"
 def joined(*changes):
     first, *others = (encode_changes(BUCKET, each) for each in changes)
     for other in others:
-        first = merge_bucket_change_facts(first, other)
+        first = merge_bucket_change_gossip_records(first, other)
     return decode_changes(first).properties()
 
 
 def stored_before(properties, number, by=N1):
-    """A fact in format 2."""
-    return Fact(NAME, RecordRevision(number, by).encode(), properties)
+    """A gossip record in format 2."""
+    return GossipRecord(NAME, RecordRevision(number, by).encode(), properties)
 
 
 # -- the join ------------------------------------------------------------------------------------
@@ -76,11 +81,11 @@ _REVISIONS = st.builds(RecordRevision, number=st.integers(1, 4), by=st.sampled_f
 
 
 @st.composite
-def _facts(draw):
-    """Any changes that a node may have: several changes, resets, and facts of format 2."""
+def _gossip_records(draw):
+    """Any changes that a node may have: several changes, resets, and gossip records of format 2."""
     if draw(st.booleans()):
         body = draw(st.sampled_from([b"{}", b'{"b":1,"a":1.50}', b'{"a": 0}']))
-        return Fact(NAME, draw(_REVISIONS).encode(), body)
+        return GossipRecord(NAME, draw(_REVISIONS).encode(), body)
     changes = BucketChanges(reset=draw(_REVISIONS)._replace(number=0), settings={})
     for by in draw(st.lists(st.sampled_from([N1, N2]), max_size=4)):
         given_ = draw(st.none() | _VALUES)
@@ -89,23 +94,23 @@ def _facts(draw):
 
 
 @settings(max_examples=sized(100, thorough=1500))
-@given(_facts(), _facts(), _facts())
+@given(_gossip_records(), _gossip_records(), _gossip_records())
 def test_join_is_commutative_associative_and_idempotent(a, b, c):
-    ab = merge_bucket_change_facts(a, b)
-    assert ab == merge_bucket_change_facts(b, a)
-    assert merge_bucket_change_facts(ab, c) == merge_bucket_change_facts(
-        a, merge_bucket_change_facts(b, c)
+    ab = merge_bucket_change_gossip_records(a, b)
+    assert ab == merge_bucket_change_gossip_records(b, a)
+    assert merge_bucket_change_gossip_records(ab, c) == merge_bucket_change_gossip_records(
+        a, merge_bucket_change_gossip_records(b, c)
     )
     assert (
-        merge_bucket_change_facts(ab, a)
-        == merge_bucket_change_facts(ab, b)
-        == merge_bucket_change_facts(ab, ab)
+        merge_bucket_change_gossip_records(ab, a)
+        == merge_bucket_change_gossip_records(ab, b)
+        == merge_bucket_change_gossip_records(ab, ab)
         == ab
     )
     assert ab.version == max(a.version, b.version)
 
 
-# -- facts of earlier versions -------------------------------------------------------------------
+# -- gossip records of earlier versions ------------------------------------------------------------
 
 
 def test_format_2_records_are_decoded():
@@ -123,7 +128,9 @@ def test_format_2_records_are_decoded():
 def test_properties_replaced_in_format_2_stay_removed():
     """In format 2, a reset was a later body without the properties."""
     replaced, later = stored_before(b'{"w":1}', 1), stored_before(b'{"r":1}', 3, N2)
-    assert decode_changes(merge_bucket_change_facts(later, replaced)).properties() == {"r": 1}
+    assert decode_changes(merge_bucket_change_gossip_records(later, replaced)).properties() == {
+        "r": 1
+    }
 
 
 # -- bounds --------------------------------------------------------------------------------------
@@ -131,17 +138,17 @@ def test_properties_replaced_in_format_2_stay_removed():
 
 def test_merged_changes_converge_within_size_limit():
     large = {by: {by: "x" * (BODY_BYTES_MAX - 100)} for by in map(NodeId, "abcdefgh")}
-    facts = [
+    gossip_records = [
         encode_changes(BUCKET, empty_bucket_changes(by).with_properties(given, by))
         for by, given in large.items()
     ]
-    held = list(facts)
+    held = list(gossip_records)
     rng = random.Random(1)
     for _ in range(200):
         one, other = rng.sample(range(len(held)), 2)
-        held[one] = held[other] = merge_bucket_change_facts(held[one], held[other])
+        held[one] = held[other] = merge_bucket_change_gossip_records(held[one], held[other])
     assert len(set(held)) == 1
-    assert len(encode_fact(held[0])) < FACT_BYTES_MAX
+    assert len(encode_gossip_record(held[0])) < GOSSIP_RECORD_BYTES_MAX
     assert decode_changes(held[0]).properties()
 
 
@@ -157,7 +164,7 @@ def test_change_size_is_independent_of_node_name_length():
 
 
 def _packed(*body):
-    return Fact(NAME, RecordRevision(3, N1).encode(), msgpack.packb(body))
+    return GossipRecord(NAME, RecordRevision(3, N1).encode(), msgpack.packb(body))
 
 
 def test_valid_change_record_is_decoded():
@@ -165,7 +172,7 @@ def test_valid_change_record_is_decoded():
 
 
 @pytest.mark.parametrize(
-    "fact",
+    "record",
     [
         _packed(),
         _packed([0]),
@@ -185,18 +192,21 @@ def test_valid_change_record_is_decoded():
         stored_before(b"{" * 100_000, 3),
     ],
 )
-def test_invalid_change_record_is_rejected(fact):
+def test_invalid_change_record_is_rejected(record):
     with pytest.raises(CodecError):
-        decode_changes(fact).properties()
+        decode_changes(record).properties()
 
 
 @given(st.binary(max_size=60))
 def test_arbitrary_bytes_raise_only_codec_error(body):
     try:
-        decode_changes(Fact(NAME, RecordRevision(3, N1).encode(), body)).properties()
+        decode_changes(GossipRecord(NAME, RecordRevision(3, N1).encode(), body)).properties()
     except CodecError:
         return
 
 
 def test_record_name_contains_bucket_name():
-    assert bucket_of_fact_name(encode_changes(BUCKET, empty_bucket_changes(N1)).name) == BUCKET
+    assert (
+        bucket_of_gossip_record_name(encode_changes(BUCKET, empty_bucket_changes(N1)).name)
+        == BUCKET
+    )

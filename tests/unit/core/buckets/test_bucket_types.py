@@ -1,4 +1,4 @@
-"""Encoding, precedence and validation of bucket type facts."""
+"""Encoding, precedence and validation of bucket type gossip records."""
 
 import pytest
 from hypothesis import given, settings
@@ -11,8 +11,8 @@ from dynamo.core.buckets.bucket_types import (
     encode_type,
 )
 from dynamo.core.buckets.property_rules import TYPE_DEFAULTS
-from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
-from dynamo.core.cluster.facts import Fact, FactRegistry
+from dynamo.core.cluster.gossip_record_json import BODY_BYTES_MAX
+from dynamo.core.cluster.gossip_records import GossipRecord, GossipRecordRegistry
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, CodecError
 
@@ -46,7 +46,7 @@ def test_last_creation_wins_until_type_is_active() -> None:
     later = first
     for _ in range(5):
         later = encode_type(made(n_val=3), N2, later)
-    registry = FactRegistry([first, anew, later])
+    registry = GossipRecordRegistry([first, anew, later])
     assert registry.get(first.name) == later
     assert registry.merge(active)
     assert not registry.merge(later)
@@ -76,7 +76,7 @@ _BODY = b'{"props":{},"active":false,"claimant":"n1"}'
 
 
 @pytest.mark.parametrize(
-    "fact",
+    "record",
     [
         GOOD._replace(version=b""),
         GOOD._replace(version=b"\2" + GOOD.version[1:]),
@@ -96,17 +96,17 @@ _BODY = b'{"props":{},"active":false,"claimant":"n1"}'
         GOOD._replace(body=_BODY + b" " * BODY_BYTES_MAX),
     ],
 )
-def test_malformed_type_record_is_rejected(fact: Fact) -> None:
+def test_malformed_type_record_is_rejected(record: GossipRecord) -> None:
     assert decode_type(GOOD._replace(body=_BODY)) == made()
     with pytest.raises(CodecError):
-        decode_type(fact)
+        decode_type(record)
 
 
 @settings(max_examples=100)
 @given(name=st.binary(max_size=6), version=st.binary(max_size=12), body=st.binary(max_size=60))
 def test_arbitrary_bytes_raise_only_codec_error(name: bytes, version: bytes, body: bytes) -> None:
-    for fact in (Fact(b"t" + name, version, body), GOOD._replace(body=body)):
+    for record in (GossipRecord(b"t" + name, version, body), GOOD._replace(body=body)):
         try:
-            decode_type(fact)
+            decode_type(record)
         except CodecError:
             continue

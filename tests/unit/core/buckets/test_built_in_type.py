@@ -15,11 +15,13 @@ def test_redis_type_is_strict_by_default_and_can_be_relaxed():
     registry = PropertyRegistry({}, {"n_val": 2, "r": 1})
     quorum = registry.properties_of(DATABASE).read_quorum()
     assert (quorum.n, quorum.r, quorum.sloppy) == (2, 2, False)
-    registry.apply(registry.decode(registry.change_fact(DATABASE, {"sloppy_quorum": True}, N1)))
+    registry.apply(
+        registry.decode(registry.change_gossip_record(DATABASE, {"sloppy_quorum": True}, N1))
+    )
     assert registry.properties_of(DATABASE).sloppy_quorum
     assert not registry.properties_of(Bucket(b"redis", b"1")).sloppy_quorum
     with pytest.raises(BadRequest, match="built in"):
-        registry.type_creation_fact(b"redis", {}, N1)
+        registry.type_creation_gossip_record(b"redis", {}, N1)
 
 
 @pytest.mark.parametrize("shows", [False, True])

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.core.buckets import property_registry
-from dynamo.core.buckets.bucket_changes import merge_bucket_change_facts
+from dynamo.core.buckets.bucket_changes import merge_bucket_change_gossip_records
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.buckets.property_registry import (
     CHANGED_BUCKETS_MAX,
@@ -14,8 +14,8 @@ from dynamo.core.buckets.property_registry import (
     PropertyRegistry,
 )
 from dynamo.core.buckets.property_rules import DEFAULTS, DEPTH_MAX, TYPE_DEFAULTS
-from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
-from dynamo.core.cluster.facts import PROPERTIES, Fact, FactRegistry
+from dynamo.core.cluster.gossip_record_json import BODY_BYTES_MAX
+from dynamo.core.cluster.gossip_records import PROPERTIES, GossipRecord, GossipRecordRegistry
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest, CodecError, ConfigError
@@ -39,10 +39,10 @@ def of(kept: PropertyRegistry, bucket: Bucket) -> Properties:
     return properties
 
 
-def change(kept: PropertyRegistry, bucket: Bucket, changes: dict[str, object]) -> Fact:
-    fact = kept.change_fact(bucket, changes, N1)
-    kept.apply(kept.decode(fact))
-    return fact
+def change(kept: PropertyRegistry, bucket: Bucket, changes: dict[str, object]) -> GossipRecord:
+    record = kept.change_gossip_record(bucket, changes, N1)
+    kept.apply(kept.decode(record))
+    return record
 
 
 # -- what a bucket has ---------------------------------------------------------------------------
@@ -123,11 +123,11 @@ def test_changes_keep_other_properties() -> None:
 def test_reset_restores_type_properties() -> None:
     kept = registry({"t": {"n_val": 4}})
     change(kept, TYPED, {"n_val": 5})
-    fact = kept.reset_fact(TYPED, N1)
-    assert fact is not None
-    kept.apply(kept.decode(fact))
+    record = kept.reset_gossip_record(TYPED, N1)
+    assert record is not None
+    kept.apply(kept.decode(record))
     assert of(kept, TYPED).n_val == 4
-    assert kept.reset_fact(TYPED, N1) is None
+    assert kept.reset_gossip_record(TYPED, N1) is None
 
 
 def test_type_change_applies_to_buckets_without_override() -> None:
@@ -224,33 +224,33 @@ def test_changes_to_unknown_type_are_rejected() -> None:
     assert registry().validate_changes(Bucket(b"nosuch", b"b"), {"n_val": 3}) == {"": "no_type"}
 
 
-def test_change_fact_raises_bad_request_for_invalid_properties() -> None:
+def test_change_gossip_record_raises_bad_request_for_invalid_properties() -> None:
     with pytest.raises(BadRequest):
-        registry().change_fact(PLAIN, {"n_val": 0}, N1)
+        registry().change_gossip_record(PLAIN, {"n_val": 0}, N1)
 
 
 def test_oversized_or_non_json_changes_are_rejected() -> None:
     with pytest.raises(BadRequest):
-        registry().change_fact(PLAIN, {"foo": "x" * BODY_BYTES_MAX}, N1)
+        registry().change_gossip_record(PLAIN, {"foo": "x" * BODY_BYTES_MAX}, N1)
     with pytest.raises(BadRequest):
-        registry().change_fact(PLAIN, {"foo": float("inf")}, N1)
+        registry().change_gossip_record(PLAIN, {"foo": float("inf")}, N1)
 
 
 def test_the_number_of_changed_buckets_is_bounded() -> None:
     kept = registry()
     for i in range(CHANGED_BUCKETS_MAX):
-        fact = Fact(b"p\7default%d" % i, b"\0\0\0\0\0\1n1", b'{"n_val":4}')
-        kept.apply(kept.decode(fact))
+        record = GossipRecord(b"p\7default%d" % i, b"\0\0\0\0\0\1n1", b'{"n_val":4}')
+        kept.apply(kept.decode(record))
     with pytest.raises(BadRequest):
-        kept.change_fact(PLAIN, {"n_val": 4}, N1)
-    assert kept.change_fact(Bucket(b"default", b"7"), {"n_val": 5}, N1)
+        kept.change_gossip_record(PLAIN, {"n_val": 4}, N1)
+    assert kept.change_gossip_record(Bucket(b"default", b"7"), {"n_val": 5}, N1)
 
 
 def full(*, types: bool = False) -> PropertyRegistry:
     """A registry that is full to the last byte; with `types`, it has an inactive type."""
     kept = registry()
     if types:
-        kept.apply(kept.decode(kept.type_creation_fact(b"later", {}, N1)))
+        kept.apply(kept.decode(kept.type_creation_gossip_record(b"later", {}, N1)))
     large: dict[str, object] = {"foo": "x" * 60_000}
     for i in range(REGISTRY_BYTES_MAX // 60_000 + 1):
         try:
@@ -269,10 +269,10 @@ def full(*, types: bool = False) -> PropertyRegistry:
 def test_the_total_size_of_properties_and_types_is_bounded() -> None:
     kept = full()
     with pytest.raises(BadRequest):
-        kept.change_fact(PLAIN, {"n_val": 4}, N1)
+        kept.change_gossip_record(PLAIN, {"n_val": 4}, N1)
     with pytest.raises(BadRequest):
-        kept.type_creation_fact(b"new", {"n_val": 4}, N1)
-    reset = kept.reset_fact(Bucket(b"default", b"0"), N1)
+        kept.type_creation_gossip_record(b"new", {"n_val": 4}, N1)
+    reset = kept.reset_gossip_record(Bucket(b"default", b"0"), N1)
     assert reset is not None
     kept.apply(kept.decode(reset))
     change(kept, PLAIN, {"n_val": 4})
@@ -283,7 +283,7 @@ def test_a_full_registry_accepts_changes_that_need_no_more_space() -> None:
     kept = full(types=True)
     first = Bucket(b"default", b"0")
     change(kept, first, {"foo": "y" * 60_000})
-    kept.apply(kept.decode(kept.type_activation_fact(b"later", N1)))
+    kept.apply(kept.decode(kept.type_activation_gossip_record(b"later", N1)))
     assert of(kept, Bucket(b"later", b"b")).n_val == 3
 
 
@@ -293,16 +293,16 @@ def test_full_registry_accepts_records_from_other_nodes() -> None:
     kept.apply(kept.decode(heard))
     assert of(kept, PLAIN).n_val == 5
     with pytest.raises(BadRequest):
-        kept.change_fact(TYPED, {"n_val": 4}, N1)
+        kept.change_gossip_record(TYPED, {"n_val": 4}, N1)
 
 
-# -- facts ---------------------------------------------------------------------------------------
+# -- gossip records --------------------------------------------------------------------------------
 
 
 def test_record_names_are_unique_per_type_and_bucket() -> None:
     kept = registry({"t": {}, "tb": {}})
     names = {
-        kept.change_fact(bucket, {"n_val": 4}, N1).name
+        kept.change_gossip_record(bucket, {"n_val": 4}, N1).name
         for bucket in (TYPED, TYPE, PLAIN, Bucket(b"tb", b""), Bucket(b"t", b"\x01t"))
     }
     assert len(names) == 5
@@ -323,19 +323,19 @@ _STEPS = st.lists(
 def test_registries_with_same_records_converge(
     steps: list[tuple[NodeId, Bucket, dict[str, object]]], shuffled: random.Random
 ) -> None:
-    """Two nodes change properties at the same time; a third gets the facts in another order."""
+    """Two nodes change properties at the same time; a third gets the records in another order."""
     books = {N1: registry(), N2: registry(), NodeId("n3"): registry()}
-    facts = []
+    gossip_records = []
     for node, bucket, changes in steps:
-        fact = books[node].change_fact(bucket, changes, node)
-        books[node].apply(books[node].decode(fact))
-        facts.append(fact)
+        record = books[node].change_gossip_record(bucket, changes, node)
+        books[node].apply(books[node].decode(record))
+        gossip_records.append(record)
     for kept in books.values():
-        shuffled.shuffle(facts)
-        known = FactRegistry(joins={PROPERTIES: merge_bucket_change_facts})
-        for fact in facts:
-            if known.merge(fact):
-                kept.apply(kept.decode(known.join_with_known(fact)))
+        shuffled.shuffle(gossip_records)
+        known = GossipRecordRegistry(joins={PROPERTIES: merge_bucket_change_gossip_records})
+        for record in gossip_records:
+            if known.merge(record):
+                kept.apply(kept.decode(known.join_with_known(record)))
     for bucket in (PLAIN, TYPED, TYPE):
         everything = [of(kept, bucket).everything for kept in books.values()]
         assert len({json.dumps(each, sort_keys=True) for each in everything}) == 1
@@ -347,23 +347,23 @@ def test_registries_with_same_records_converge(
 def test_record_for_unconfigured_type_has_no_effect() -> None:
     kept = registry({})
     for bucket in (TYPED, TYPE):
-        kept.apply(kept.decode(registry().change_fact(bucket, {"n_val": 4}, N1)))
+        kept.apply(kept.decode(registry().change_gossip_record(bucket, {"n_val": 4}, N1)))
     assert kept.properties_of(TYPED) is None
 
 
 def reset(kept: PropertyRegistry, bucket: Bucket) -> None:
-    fact = kept.reset_fact(bucket, N1)
-    assert fact is not None
-    kept.apply(kept.decode(fact))
+    record = kept.reset_gossip_record(bucket, N1)
+    assert record is not None
+    kept.apply(kept.decode(record))
 
 
 def test_resetting_buckets_frees_registry_space() -> None:
     kept = registry()
     for i in range(CHANGED_BUCKETS_MAX + 100):
         bucket = Bucket(PLAIN.bucket_type, b"%d" % i)
-        kept.apply(kept.decode(kept.change_fact(bucket, {"n_val": 4}, N1)))
+        kept.apply(kept.decode(kept.change_gossip_record(bucket, {"n_val": 4}, N1)))
         reset(kept, bucket)
-    kept.apply(kept.decode(kept.change_fact(PLAIN, {"n_val": 4}, N1)))
+    kept.apply(kept.decode(kept.change_gossip_record(PLAIN, {"n_val": 4}, N1)))
     assert of(kept, PLAIN).n_val == 4
 
 
@@ -374,12 +374,12 @@ def test_number_of_tracked_buckets_is_bounded_even_after_resets(
     kept = registry()
     for name in (b"1", b"2", b"3"):
         bucket = Bucket(PLAIN.bucket_type, name)
-        kept.apply(kept.decode(kept.change_fact(bucket, {"n_val": 4}, N1)))
+        kept.apply(kept.decode(kept.change_gossip_record(bucket, {"n_val": 4}, N1)))
         reset(kept, bucket)
     with pytest.raises(BadRequest):
-        kept.change_fact(PLAIN, {"n_val": 4}, N1)
-    kept.change_fact(Bucket(PLAIN.bucket_type, b"2"), {"n_val": 4}, N1)
-    kept.change_fact(TYPE, {"n_val": 4}, N1)
+        kept.change_gossip_record(PLAIN, {"n_val": 4}, N1)
+    kept.change_gossip_record(Bucket(PLAIN.bucket_type, b"2"), {"n_val": 4}, N1)
+    kept.change_gossip_record(TYPE, {"n_val": 4}, N1)
 
 
 def test_writing_back_unchanged_properties_is_noop() -> None:
@@ -398,10 +398,10 @@ def test_writing_back_unchanged_properties_is_noop() -> None:
 
 def test_bucket_that_conflicts_with_its_type_can_still_be_changed() -> None:
     kept = registry()
-    kept.apply(kept.decode(kept.change_fact(TYPED, {"dvv_enabled": True}, N1)))
+    kept.apply(kept.decode(kept.change_gossip_record(TYPED, {"dvv_enabled": True}, N1)))
     whole = {"last_write_wins": True, "dvv_enabled": False}
-    kept.apply(kept.decode(kept.change_fact(TYPE, whole, N1)))
-    kept.apply(kept.decode(kept.change_fact(TYPED, {"n_val": 4}, N1)))
+    kept.apply(kept.decode(kept.change_gossip_record(TYPE, whole, N1)))
+    kept.apply(kept.decode(kept.change_gossip_record(TYPED, {"n_val": 4}, N1)))
     assert of(kept, TYPED).n_val == 4
     assert kept.validate_changes(TYPED, {"dvv_enabled": True})
 
@@ -417,19 +417,19 @@ def test_value_nesting_depth_is_limited(deep: int) -> None:
             "deep": "nested more than 32 levels deep"
         }
         body = b'{"deep":%b1%b}' % (b"[" * deep, b"]" * deep)
-        fact = Fact(b"p\7defaultb", b"\0\0\0\0\0\1n1", body)
+        record = GossipRecord(b"p\7defaultb", b"\0\0\0\0\0\1n1", body)
         with pytest.raises(CodecError):
-            kept.decode(fact)
+            kept.decode(record)
     else:
-        kept.apply(kept.decode(kept.change_fact(PLAIN, {"deep": value}, N1)))
+        kept.apply(kept.decode(kept.change_gossip_record(PLAIN, {"deep": value}, N1)))
         assert of(kept, PLAIN).everything["deep"] == value
 
 
-_GOOD = Fact(b"p\1tb", b"\0\0\0\0\0\1n1", b'{"n_val":4}')
+_GOOD = GossipRecord(b"p\1tb", b"\0\0\0\0\0\1n1", b'{"n_val":4}')
 
 
 @pytest.mark.parametrize(
-    "fact",
+    "record",
     [
         _GOOD._replace(name=b"p"),
         _GOOD._replace(name=b"p\0b"),
@@ -448,22 +448,22 @@ _GOOD = Fact(b"p\1tb", b"\0\0\0\0\0\1n1", b'{"n_val":4}')
         _GOOD._replace(body=b'{"foo":"' + b"x" * BODY_BYTES_MAX + b'"}'),
     ],
 )
-def test_malformed_properties_record_is_rejected(fact: Fact) -> None:
+def test_malformed_properties_record_is_rejected(record: GossipRecord) -> None:
     registry().decode(_GOOD)
     with pytest.raises(CodecError):
-        registry().decode(fact)
+        registry().decode(record)
 
 
 @settings(max_examples=100)
 @given(name=st.binary(max_size=12), version=st.binary(max_size=12), body=st.binary(max_size=30))
 def test_arbitrary_bytes_raise_only_codec_error(name: bytes, version: bytes, body: bytes) -> None:
-    fact = Fact(b"p" + name, version, body)
+    record = GossipRecord(b"p" + name, version, body)
     kept = registry()
     try:
-        kept.decode(fact)
+        kept.decode(record)
     except CodecError:
         return
-    kept.apply(kept.decode(fact))
+    kept.apply(kept.decode(record))
 
 
 # -- quorums -------------------------------------------------------------------------------------
@@ -564,8 +564,10 @@ def test_explicit_rw_applies_to_deletes(where: str) -> None:
     kept = registry({"t": {"w": "all"} | ({"rw": "quorum"} if where == "settings" else {})})
     if where == "created type":
         kept = registry({})
-        kept.apply(kept.decode(kept.type_creation_fact(b"t", {"w": "all", "rw": "quorum"}, N1)))
-        kept.apply(kept.decode(kept.type_activation_fact(b"t", N1)))
+        kept.apply(
+            kept.decode(kept.type_creation_gossip_record(b"t", {"w": "all", "rw": "quorum"}, N1))
+        )
+        kept.apply(kept.decode(kept.type_activation_gossip_record(b"t", N1)))
     elif where != "settings":
         assert of(kept, TYPED).delete_quorums()[1].w == 3
         change(kept, TYPED if where == "bucket" else TYPE, {"rw": "quorum"})

@@ -21,7 +21,9 @@ def configured(properties):
 
 def reconfigured(before, bucket, stored, after):
     """A registry with the settings `after`, and a change that was accepted under `before`."""
-    return configured(after).with_fact(configured(before).change_fact(bucket, stored, "n1"))
+    return configured(after).with_gossip_record(
+        configured(before).change_gossip_record(bucket, stored, "n1")
+    )
 
 
 @pytest.mark.parametrize("bucket", [TYPE, BUCKET], ids=["type", "bucket"])
@@ -58,16 +60,20 @@ def test_consistent_bucket_ignores_a_stored_conflict_policy():
 
 def test_inherited_contradiction_is_reported_only_for_the_type():
     registry = reconfigured({}, TYPE, {"sloppy_quorum": True}, CONSISTENT)
-    registry = registry.with_fact(registry.change_fact(BUCKET, {"w": "all"}, "n1"))
+    registry = registry.with_gossip_record(
+        registry.change_gossip_record(BUCKET, {"w": "all"}, "n1")
+    )
     assert [one.bucket for one in audit_properties(registry)] == [TYPE]
 
 
 def test_settings_that_redefine_a_created_type_are_reported():
     registry = PropertyRegistry({}, {})
-    registry = registry.with_fact(registry.type_creation_fact(b"seats", CONSISTENT, "n1"))
-    activation = registry.type_activation_fact(b"seats", "n1")
-    assert not list(audit_properties(configured(CONSISTENT).with_fact(activation)))
-    [found] = audit_properties(configured({}).with_fact(activation))
+    registry = registry.with_gossip_record(
+        registry.type_creation_gossip_record(b"seats", CONSISTENT, "n1")
+    )
+    activation = registry.type_activation_gossip_record(b"seats", "n1")
+    assert not list(audit_properties(configured(CONSISTENT).with_gossip_record(activation)))
+    [found] = audit_properties(configured({}).with_gossip_record(activation))
     assert TABLE in found.remedy
 
 
@@ -83,9 +89,14 @@ def test_setting_is_reported_when_a_type_update_overrides_it(settings, count):
     assert len(list(describe_overridden_settings(registry))) == count
 
 
-def test_with_fact_does_not_modify_original_registry():
+def test_with_gossip_record_does_not_modify_original_registry():
     registry = configured({})
-    assert registry.with_fact(registry.change_fact(TYPE, {"r": 1}, "n1")).properties_of(TYPE).r == 1
+    assert (
+        registry.with_gossip_record(registry.change_gossip_record(TYPE, {"r": 1}, "n1"))
+        .properties_of(TYPE)
+        .r
+        == 1
+    )
     assert (registry.properties_of(TYPE).r, registry.size_bytes) == ("quorum", 0)
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_registry import TYPES_MAX, PropertyRegistry
 from dynamo.core.buckets.property_rules import TYPE_DEFAULTS, type_creation_errors
-from dynamo.core.cluster.facts import Fact, FactRegistry
+from dynamo.core.cluster.gossip_records import GossipRecord, GossipRecordRegistry
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import BadRequest, CodecError, ConfigError
 
@@ -18,20 +18,20 @@ TYPE = Bucket(CARTS, b"")
 BUCKET = Bucket(CARTS, b"b")
 
 
-def taken(registry: PropertyRegistry, fact: Fact) -> Fact:
-    registry.apply(registry.decode(fact))
-    return fact
+def taken(registry: PropertyRegistry, record: GossipRecord) -> GossipRecord:
+    registry.apply(registry.decode(record))
+    return record
 
 
 def created(**given: object) -> PropertyRegistry:
     registry = PropertyRegistry({}, {})
-    taken(registry, registry.type_creation_fact(CARTS, given, N1))
+    taken(registry, registry.type_creation_gossip_record(CARTS, given, N1))
     return registry
 
 
 def activated(**given: object) -> PropertyRegistry:
     registry = created(**given)
-    taken(registry, registry.type_activation_fact(CARTS, N2))
+    taken(registry, registry.type_activation_gossip_record(CARTS, N2))
     return registry
 
 
@@ -70,19 +70,19 @@ def test_activated_type_keeps_creation_properties() -> None:
 
 def test_inactive_type_can_be_recreated() -> None:
     registry = created(n_val=5)
-    taken(registry, registry.type_creation_fact(CARTS, {"r": 1}, N2))
+    taken(registry, registry.type_creation_gossip_record(CARTS, {"r": 1}, N2))
     known = registry.properties_even_if_inactive(TYPE)
     assert known is not None
     assert (known.n_val, known.r, known.everything["claimant"]) == (3, 1, N2)
-    taken(registry, registry.type_activation_fact(CARTS, N1))
+    taken(registry, registry.type_activation_gossip_record(CARTS, N1))
     with pytest.raises(BadRequest):
-        registry.type_creation_fact(CARTS, {}, N1)
+        registry.type_creation_gossip_record(CARTS, {}, N1)
 
 
 def test_type_changes_apply_to_its_buckets() -> None:
     registry = activated(n_val=5)
-    taken(registry, registry.change_fact(BUCKET, {"r": 1}, N1))
-    taken(registry, registry.change_fact(TYPE, {"n_val": 4, "r": 2}, N1))
+    taken(registry, registry.change_gossip_record(BUCKET, {"r": 1}, N1))
+    taken(registry, registry.change_gossip_record(TYPE, {"n_val": 4, "r": 2}, N1))
     properties = registry.properties_of(BUCKET)
     assert properties is not None
     assert (properties.n_val, properties.r) == (4, 1)
@@ -91,13 +91,13 @@ def test_type_changes_apply_to_its_buckets() -> None:
 
 def test_changes_received_before_type_apply_after_activation() -> None:
     source = activated(n_val=5)
-    change = taken(source, source.change_fact(TYPE, {"r": 1}, N1))
-    of_bucket = taken(source, source.change_fact(BUCKET, {"w": 1}, N1))
+    change = taken(source, source.change_gossip_record(TYPE, {"r": 1}, N1))
+    of_bucket = taken(source, source.change_gossip_record(BUCKET, {"w": 1}, N1))
     registry = PropertyRegistry({}, {})
     taken(registry, of_bucket)
     taken(registry, change)
     assert registry.properties_of(BUCKET) is None
-    taken(registry, source.type_activation_fact(CARTS, N1))
+    taken(registry, source.type_activation_gossip_record(CARTS, N1))
     properties = registry.properties_of(BUCKET)
     assert properties is not None
     assert (properties.n_val, properties.r, properties.w) == (5, 1, 1)
@@ -105,7 +105,7 @@ def test_changes_received_before_type_apply_after_activation() -> None:
 
 def test_configured_type_takes_precedence() -> None:
     registry = PropertyRegistry({"carts": {"n_val": 2}}, {}, claimant=N2)
-    taken(registry, activated(n_val=5).type_activation_fact(CARTS, N1))
+    taken(registry, activated(n_val=5).type_activation_gossip_record(CARTS, N1))
     properties = registry.properties_of(TYPE)
     assert properties is not None
     assert (properties.n_val, properties.everything["claimant"]) == (2, N2)
@@ -141,7 +141,7 @@ def test_type_creation_reports_each_invalid_property(
 ) -> None:
     assert type_creation_errors(given).keys() == names
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).type_creation_fact(CARTS, given, N1)
+        PropertyRegistry({}, {}).type_creation_gossip_record(CARTS, given, N1)
 
 
 def test_consistent_type_cannot_be_relaxed() -> None:
@@ -159,29 +159,29 @@ def test_consistent_type_cannot_be_relaxed() -> None:
 @pytest.mark.parametrize("name", [b"default", b"any"])
 def test_reserved_type_name_is_rejected(name: bytes) -> None:
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).type_creation_fact(name, {}, N1)
+        PropertyRegistry({}, {}).type_creation_gossip_record(name, {}, N1)
 
 
 def test_configured_type_cannot_be_created_or_activated() -> None:
     registry = PropertyRegistry({"carts": {"active": False}}, {})
     with pytest.raises(BadRequest):
-        registry.type_creation_fact(CARTS, {}, N1)
+        registry.type_creation_gossip_record(CARTS, {}, N1)
     with pytest.raises(BadRequest):
-        registry.created_type_fact(CARTS)
+        registry.created_type_gossip_record(CARTS)
 
 
 def test_an_unknown_type_cannot_be_activated() -> None:
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).created_type_fact(b"\xffo")
+        PropertyRegistry({}, {}).created_type_gossip_record(b"\xffo")
 
 
 def test_type_limit_does_not_prevent_recreation() -> None:
     registry = PropertyRegistry({}, {})
     for i in range(TYPES_MAX):
-        taken(registry, registry.type_creation_fact(b"t%d" % i, {}, N1))
+        taken(registry, registry.type_creation_gossip_record(b"t%d" % i, {}, N1))
     with pytest.raises(BadRequest):
-        registry.type_creation_fact(b"another", {}, N1)
-    assert registry.type_creation_fact(b"t7", {"n_val": 1}, N1)
+        registry.type_creation_gossip_record(b"another", {}, N1)
+    assert registry.type_creation_gossip_record(b"t7", {"n_val": 1}, N1)
 
 
 @pytest.mark.parametrize("name", ["write_once", "consistent"])
@@ -201,7 +201,7 @@ def test_all_errors_are_reported_together() -> None:
     assert set(reasons) == {"n_val", "dvv_enabled", "claimant"}
 
 
-# -- facts in any order --------------------------------------------------------------------------
+# -- gossip records in any order -------------------------------------------------------------------
 
 _GIVEN = st.fixed_dictionaries({}, optional={"n_val": st.integers(1, 5), "r": st.just(1)})
 _STEPS = st.lists(
@@ -221,31 +221,37 @@ def test_registries_with_same_records_have_same_types(
 ) -> None:
     """A type that was active anywhere is active at the end."""
     books = {N1: PropertyRegistry({}, {}), N2: PropertyRegistry({}, {})}
-    facts: list[Fact] = []
+    gossip_records: list[GossipRecord] = []
     was_active = False
     for step, node, given_ in steps:
         registry = books[node]
         try:
             if step == "create":
-                facts.append(taken(registry, registry.type_creation_fact(CARTS, given_, node)))
+                gossip_records.append(
+                    taken(registry, registry.type_creation_gossip_record(CARTS, given_, node))
+                )
             elif step == "activate" and registry.is_type_created_at_run_time(CARTS):
-                facts.append(taken(registry, registry.type_activation_fact(CARTS, node)))
+                gossip_records.append(
+                    taken(registry, registry.type_activation_gossip_record(CARTS, node))
+                )
                 was_active = True
             elif step == "change" and registry.properties_of(TYPE) is not None:
-                facts.append(taken(registry, registry.change_fact(TYPE, given_, node)))
+                gossip_records.append(
+                    taken(registry, registry.change_gossip_record(TYPE, given_, node))
+                )
             elif step == "hear":
-                for fact in FactRegistry(facts):
-                    registry.apply(registry.decode(fact))
+                for record in GossipRecordRegistry(gossip_records):
+                    registry.apply(registry.decode(record))
         except BadRequest:
             assert step == "create"
             assert registry.properties_of(TYPE) is not None
     shown = set()
     for registry in (*books.values(), PropertyRegistry({}, {})):
-        shuffled.shuffle(facts)
-        known = FactRegistry()
-        for fact in facts:
-            if known.merge(fact):
-                taken(registry, fact)
+        shuffled.shuffle(gossip_records)
+        known = GossipRecordRegistry()
+        for record in gossip_records:
+            if known.merge(record):
+                taken(registry, record)
         properties = registry.properties_even_if_inactive(TYPE)
         shown.add(None if properties is None else str(sorted(properties.everything.items())))
         assert (registry.properties_of(BUCKET) is not None) == was_active
@@ -256,9 +262,9 @@ def test_registries_with_same_records_have_same_types(
 @given(name=st.binary(max_size=8), version=st.binary(max_size=12), body=st.binary(max_size=60))
 def test_arbitrary_bytes_raise_only_codec_error(name: bytes, version: bytes, body: bytes) -> None:
     registry = PropertyRegistry({}, {})
-    fact = Fact(b"t" + name, version, body)
+    record = GossipRecord(b"t" + name, version, body)
     try:
-        registry.decode(fact)
+        registry.decode(record)
     except CodecError:
         return
-    registry.apply(registry.decode(fact))
+    registry.apply(registry.decode(record))

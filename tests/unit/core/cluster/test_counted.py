@@ -6,14 +6,14 @@ import msgpack
 import pytest
 
 from dynamo.core.buckets.bucket_changes import decode_changes
-from dynamo.core.cluster.facts import Fact, RecordRevision, decode_fact
+from dynamo.core.cluster.gossip_records import GossipRecord, RecordRevision, decode_gossip_record
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.cluster.placement import decode_placement
-from dynamo.core.rebalancing.move_progress import decode_progress
+from dynamo.core.rebalancing.rebalance_progress import decode_progress
 from dynamo.errors import CodecError
 from tests.unit.core.rebalancing.clusters import initial_placement
 
-PLACEMENT = initial_placement(3, "ab", partitions=8).to_fact()
+PLACEMENT = initial_placement(3, "ab", partitions=8).to_gossip_record()
 MANY = 200_000
 
 
@@ -23,12 +23,12 @@ def announced(size_bytes):
 
 
 CASES = {
-    "fact": lambda: (decode_fact, announced(MANY)),
-    "large fact": lambda: (decode_fact, msgpack.packb([b"ring", [[]] * 2 * MANY, b""])),
-    "member": lambda: (decode_member, Fact(b"mn1", b"", announced(MANY))),
+    "fact": lambda: (decode_gossip_record, announced(MANY)),
+    "large fact": lambda: (decode_gossip_record, msgpack.packb([b"ring", [[]] * 2 * MANY, b""])),
+    "member": lambda: (decode_member, GossipRecord(b"mn1", b"", announced(MANY))),
     "bucket": lambda: (
         decode_changes,
-        Fact(b"pb", RecordRevision(1, "n1").encode(), announced(100_000)),
+        GossipRecord(b"pb", RecordRevision(1, "n1").encode(), announced(100_000)),
     ),
     "placement": lambda: (
         decode_placement,

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.facts import Fact, FactRegistry
+from dynamo.core.cluster.gossip_records import GossipRecord, GossipRecordRegistry
 from dynamo.core.cluster.membership import (
     INCARNATION_HEARD_MAX,
     MemberRecord,
@@ -33,26 +33,30 @@ RECORD = MemberRecord(
 
 
 def test_record_encoding_round_trips() -> None:
-    assert decode_member(RECORD.to_fact()) == RECORD
+    assert decode_member(RECORD.to_gossip_record()) == RECORD
 
 
 def test_format_2_record_is_decoded() -> None:
-    fact = RECORD.to_fact()
-    without_start = fact._replace(body=msgpack.packb(msgpack.unpackb(fact.body)[:-1]))
+    gossip_record = RECORD.to_gossip_record()
+    without_start = gossip_record._replace(
+        body=msgpack.packb(msgpack.unpackb(gossip_record.body)[:-1])
+    )
     assert decode_member(without_start) == replace(RECORD, start=b"")
 
 
 def test_the_later_incarnation_wins_in_any_state() -> None:
-    registry = FactRegistry([RECORD.to_fact()])
-    assert registry.merge(replace(RECORD, incarnation=4, state=MemberState.LEAVING).to_fact())
-    assert not registry.merge(RECORD.to_fact())
+    registry = GossipRecordRegistry([RECORD.to_gossip_record()])
+    assert registry.merge(
+        replace(RECORD, incarnation=4, state=MemberState.LEAVING).to_gossip_record()
+    )
+    assert not registry.merge(RECORD.to_gossip_record())
 
 
 @pytest.mark.parametrize("incarnation", [1, 3, 4])
 def test_removal_wins_over_every_incarnation(incarnation: int) -> None:
-    other = replace(RECORD, incarnation=incarnation).to_fact()
-    registry = FactRegistry([other])
-    assert registry.merge(RECORD.as_removed().to_fact())
+    other = replace(RECORD, incarnation=incarnation).to_gossip_record()
+    registry = GossipRecordRegistry([other])
+    assert registry.merge(RECORD.as_removed().to_gossip_record())
     assert not registry.merge(other), "gossip must not revive a removed node"
 
 
@@ -60,10 +64,12 @@ def test_removal_wins_over_every_incarnation(incarnation: int) -> None:
 def test_records_of_same_incarnation_merge_in_any_order(
     states: list[MemberState],
 ) -> None:
-    registry = FactRegistry(replace(RECORD, state=state).to_fact() for state in states)
-    fact = registry.get(b"mn1")
-    assert fact is not None
-    assert decode_member(fact).state is MemberState.REMOVED
+    registry = GossipRecordRegistry(
+        replace(RECORD, state=state).to_gossip_record() for state in states
+    )
+    gossip_record = registry.get(b"mn1")
+    assert gossip_record is not None
+    assert decode_member(gossip_record).state is MemberState.REMOVED
 
 
 def test_member_lists_are_filtered_by_state() -> None:
@@ -94,25 +100,25 @@ def test_member_lists_are_filtered_by_state() -> None:
 )
 def test_record_with_out_of_range_field_is_rejected(change: dict[str, object]) -> None:
     with pytest.raises(CodecError):
-        decode_member(replace(RECORD, **change).to_fact())  # type: ignore[arg-type]
+        decode_member(replace(RECORD, **change).to_gossip_record())  # type: ignore[arg-type]
 
 
 def test_record_below_incarnation_limit_can_be_superseded() -> None:
     last = replace(RECORD, incarnation=INCARNATION_HEARD_MAX - 1)
     answer = replace(RECORD, incarnation=INCARNATION_HEARD_MAX)
-    assert can_be_superseded(last.to_fact())
-    assert not can_be_superseded(answer.to_fact())
-    assert can_be_superseded(answer.as_removed().to_fact()), "nobody rises above a removal"
-    assert decode_member(answer.to_fact()) == answer
+    assert can_be_superseded(last.to_gossip_record())
+    assert not can_be_superseded(answer.to_gossip_record())
+    assert can_be_superseded(answer.as_removed().to_gossip_record()), "nobody rises above a removal"
+    assert decode_member(answer.to_gossip_record()) == answer
 
 
 def test_record_whose_version_does_not_match_body_is_rejected() -> None:
-    fact = RECORD.to_fact()
+    gossip_record = RECORD.to_gossip_record()
     with pytest.raises(CodecError):
-        decode_member(fact._replace(version=b"\xff" * 7))
+        decode_member(gossip_record._replace(version=b"\xff" * 7))
 
 
 @given(st.binary(max_size=100), st.binary(max_size=100))
 def test_decode_member_rejects_arbitrary_bytes(name: bytes, body: bytes) -> None:
     with pytest.raises(CodecError):
-        decode_member(Fact(b"m" + name, b"v", body))
+        decode_member(GossipRecord(b"m" + name, b"v", body))

@@ -125,7 +125,7 @@ def test_partitions_of_node_are_consistent_with_preference_lists(ring, n):
 
 
 @pytest.mark.parametrize(
-    ("target", "n", "primaries", "newcomers", "sets"),
+    ("target", "n", "primaries", "joining_replicas", "sets"),
     [
         ("abd", 3, "abcd", "d", ["abc", "abd"]),
         ("abd", 2, "ab", "", []),
@@ -136,10 +136,13 @@ def test_partitions_of_node_are_consistent_with_preference_lists(ring, n):
     ],
 )
 def test_preference_list_has_two_replica_sets_while_primaries_change(
-    target, n, primaries, newcomers, sets
+    target, n, primaries, joining_replicas, sets
 ):
     preference = moving(ring_in_order("abc", 1), target).preference_list(0, n)
-    assert (preference.primaries, preference.newcomers) == (tuple(primaries), tuple(newcomers))
+    assert (preference.primaries, preference.joining_replicas) == (
+        tuple(primaries),
+        tuple(joining_replicas),
+    )
     assert preference.sets == tuple(map(set, sets))
 
 

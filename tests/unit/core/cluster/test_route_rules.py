@@ -26,7 +26,7 @@ def route(old="abc", new="", down="", machines=None):
     primaries = (*dict.fromkeys([*old, *new]),)
     preference = PreferenceList(
         primaries=primaries,
-        newcomers=primaries[len(old) :],
+        joining_replicas=primaries[len(old) :],
         sets=(frozenset(old), frozenset(new)) if new else (),
         stand_ins=(*[node for node in NODES if node not in primaries],),
         slots=(*map(Slot, primaries),),

@@ -41,7 +41,9 @@ def test_placement_matches_legacy_ring_in_any_record_order(members, lists):
     ]
     placement = placement_of_tokens(records, 8)
     assert placement.replicas == [*map(tuple, lists.split())]
-    assert placement_of_tokens(reversed(records), 8).to_fact() == placement.to_fact()
+    assert (
+        placement_of_tokens(reversed(records), 8).to_gossip_record() == placement.to_gossip_record()
+    )
 
 
 def test_removed_node_keeps_its_replica_slots():
@@ -51,7 +53,7 @@ def test_removed_node_keeps_its_replica_slots():
 
 def test_replica_lists_are_capped_at_n_max_in_large_cluster():
     records = [record(f"n{token}", tokens=(token,)) for token in range(N_MAX + 1)]
-    placement = decode_placement(placement_of_tokens(records, 128).to_fact())
+    placement = decode_placement(placement_of_tokens(records, 128).to_gossip_record())
     assert (placement.is_from_token_ring, placement.n_max) == (True, N_MAX)
 
 

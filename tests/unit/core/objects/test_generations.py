@@ -2,17 +2,17 @@
 
 from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.objects.generations import GenerationRegistry
-from dynamo.core.regions.facts import RegionFacts
+from dynamo.core.regions.gossip_records import RegionGossipRecords
 
 
 def test_keys_are_droppable_only_after_flush_is_durable():
     generations, bucket = (
-        GenerationRegistry(RegionFacts(), {}),
+        GenerationRegistry(RegionGossipRecords(), {}),
         encode_bucket(Bucket(b"default", b"fruit")),
     )
-    fact = generations.apply(
-        generations.next_generation(generations.current_generation(bucket)).to_fact()
+    record = generations.apply(
+        generations.next_generation(generations.current_generation(bucket)).to_gossip_record()
     )
     assert not generations.first_unflushed_generation(bucket)
-    generations.record_fact_on_disk(fact)
+    generations.record_gossip_record_on_disk(record)
     assert generations.first_unflushed_generation(bucket)

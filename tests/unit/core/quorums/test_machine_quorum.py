@@ -193,4 +193,4 @@ def test_plan_warns_if_default_quorums_need_every_machine(machines, is_warned):
 @pytest.mark.parametrize("unit", QuorumUnit)
 def test_placement_keeps_its_quorum_unit_when_encoded(unit):
     placement = replace(counting_machines("aabb"), quorum_unit=unit)
-    assert decode_placement(placement.to_fact()).quorum_unit is unit
+    assert decode_placement(placement.to_gossip_record()).quorum_unit is unit

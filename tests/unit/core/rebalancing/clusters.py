@@ -6,7 +6,7 @@ from dynamo.core.cluster.placement import PlacementMember
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, MoveProgress
+from dynamo.core.rebalancing.rebalance_progress import ClusterRebalanceProgress, RebalanceProgress
 
 TYPE = type_prefix(b"default")
 BUCKET = encode_bucket(Bucket(b"default", b"b"))
@@ -48,7 +48,7 @@ def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
     removed = placement.departed_members.union(removed)
     progress_by_node = {}
     for node in sorted({*placement.members, *special} - {*silent, *removed}):
-        usual = MoveProgress(
+        usual = RebalanceProgress(
             epoch=placement.epoch,
             seat=SEAT._replace(machine=placement.members.get(node, SEAT).machine),
             copied=frozenset(copied),
@@ -56,4 +56,4 @@ def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
             room_bytes=10**12,
         )
         progress_by_node[node] = replace(usual, **special.get(node, {}))
-    return ClusterMoveProgress(placement, progress_by_node, removed)
+    return ClusterRebalanceProgress(placement, progress_by_node, removed)

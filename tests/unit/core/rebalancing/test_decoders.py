@@ -10,40 +10,40 @@ import pytest
 from dynamo.core.cluster.placement import EPOCH_MAX, PlacementMember, decode_placement
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import ring_of
-from dynamo.core.rebalancing.move_progress import (
-    ClusterMoveProgress,
-    MoveProgress,
-    decode_progress,
-    encode_progress,
-)
 from dynamo.core.rebalancing.paxos import (
     AcceptorState,
     Ballot,
     decode_acceptor_state,
     encode_acceptor_state,
 )
-from dynamo.core.rebalancing.report import move_status_of
+from dynamo.core.rebalancing.rebalance_progress import (
+    ClusterRebalanceProgress,
+    RebalanceProgress,
+    decode_progress,
+    encode_progress,
+)
+from dynamo.core.rebalancing.report import rebalance_status_of
 from dynamo.core.rebalancing.transitions import begin_rebalance
 from dynamo.errors import CodecError
 from tests.unit.core.rebalancing.clusters import SEAT, TYPE, initial_placement, seats, surveyed
 from tests.unit.core.rebalancing.sizes import seeds
 
 PLACEMENT = begin_rebalance(initial_placement(3, "ab", partitions=8), seats(4, "ab"))
-FACT = PLACEMENT.to_fact()
+GOSSIP_RECORD = PLACEMENT.to_gossip_record()
 PROMISES = AcceptorState(7, Ballot(9, "n2"), Ballot(8, "n1"), b"value")
-PROGRESS = MoveProgress(epoch=2, seat=SEAT, copied=frozenset([1, 5]), copy_s=0.5, obstacle="é")
+PROGRESS = RebalanceProgress(epoch=2, seat=SEAT, copied=frozenset([1, 5]), copy_s=0.5, obstacle="é")
 
 
-def use_placement(fact):
-    placement = decode_placement(fact)
-    move_status_of(surveyed(placement))
+def use_placement(record):
+    placement = decode_placement(record)
+    rebalance_status_of(surveyed(placement))
     for partition in range(8):
         assert ring_of(placement).preference_list(partition, 3).primaries
 
 
 def use_progress(data):
-    status = move_status_of(
-        ClusterMoveProgress(PLACEMENT, dict.fromkeys(seats(5), decode_progress(data)))
+    status = rebalance_status_of(
+        ClusterRebalanceProgress(PLACEMENT, dict.fromkeys(seats(5), decode_progress(data)))
     )
     assert status.bytes_left >= 0
 
@@ -51,8 +51,8 @@ def use_progress(data):
 @pytest.mark.parametrize(
     ("data", "use"),
     [
-        (FACT.body, lambda data: use_placement(FACT._replace(body=data))),
-        (FACT.version, lambda data: use_placement(FACT._replace(version=data))),
+        (GOSSIP_RECORD.body, lambda data: use_placement(GOSSIP_RECORD._replace(body=data))),
+        (GOSSIP_RECORD.version, lambda data: use_placement(GOSSIP_RECORD._replace(version=data))),
         (
             encode_acceptor_state(PROMISES),
             lambda data: decode_acceptor_state(data).next_ballot("n1"),
@@ -98,7 +98,7 @@ def test_acceptor_state_and_progress_round_trip():
 )
 def test_inconsistent_placement_is_rejected(wrong):
     with pytest.raises(CodecError):
-        decode_placement(replace(PLACEMENT, **wrong).to_fact())
+        decode_placement(replace(PLACEMENT, **wrong).to_gossip_record())
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,9 @@ def test_progress_with_out_of_range_field_is_rejected(wrong):
 def test_placement_versions_order_by_growth_then_age_then_epoch():
     rising = [(False, 5, 9), (True, 7, 9), (True, 6, 255), (True, 6, 256)]
     versions = [
-        replace(PLACEMENT, has_grown=has_grown, born_ms=born_ms, epoch=epoch).to_fact().version
+        replace(PLACEMENT, has_grown=has_grown, born_ms=born_ms, epoch=epoch)
+        .to_gossip_record()
+        .version
         for has_grown, born_ms, epoch in rising
     ]
     assert versions == sorted({*versions})

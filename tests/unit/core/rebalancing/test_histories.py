@@ -18,7 +18,7 @@ from dynamo.core.rebalancing import next_placement as due_module
 from dynamo.core.rebalancing import transitions, waves
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.next_placement import next_automatic_placement
-from dynamo.core.rebalancing.report import move_status_of, preview_of
+from dynamo.core.rebalancing.report import preview_of, rebalance_status_of
 from dynamo.errors import BadRequest
 from tests.unit.core.rebalancing.clusters import (
     BUCKET,
@@ -144,12 +144,12 @@ class History:
     def decide(self, after, survey):
         before, self.now = self.now, after
         assert after.epoch == before.epoch + 1
-        assert astuple(decode_placement(after.to_fact())) == astuple(after)
+        assert astuple(decode_placement(after.to_gossip_record())) == astuple(after)
         assert before.departed_members.isdisjoint(after.members.keys() - after.departed_members), (
             "the dead stay dead"
         )
         assert (
-            move_status_of(survey).copies_moving
+            rebalance_status_of(survey).copies_moving
             <= preview_of("", before, survey.progress_by_node).copies_moving
         )
 

@@ -8,9 +8,13 @@ import pytest
 from dynamo.core.cluster.placement import PlacementRole, decode_placement
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
-from dynamo.core.rebalancing.move_progress import MoveProgress, decode_progress, encode_progress
 from dynamo.core.rebalancing.next_placement import next_automatic_placement
-from dynamo.core.rebalancing.report import move_status_of, preview_of
+from dynamo.core.rebalancing.rebalance_progress import (
+    RebalanceProgress,
+    decode_progress,
+    encode_progress,
+)
+from dynamo.core.rebalancing.report import preview_of, rebalance_status_of
 from dynamo.errors import BadRequest
 from tests.unit.core.rebalancing.clusters import (
     N_IS_3,
@@ -44,8 +48,10 @@ def machines_of(placement):
 
 
 def test_member_without_machine_keeps_its_stored_encoding():
-    members, *_ = msgpack.unpackb(initial_placement(3).to_fact().body, strict_map_key=False)
-    progress = msgpack.unpackb(encode_progress(MoveProgress(epoch=1, seat=SEAT)))
+    members, *_ = msgpack.unpackb(
+        initial_placement(3).to_gossip_record().body, strict_map_key=False
+    )
+    progress = msgpack.unpackb(encode_progress(RebalanceProgress(epoch=1, seat=SEAT)))
     assert {len(seat) for _, seat in members} == {len(progress["seat"])} == {4}
 
 
@@ -53,8 +59,8 @@ def test_machines_and_gateways_survive_encoding():
     seat = SEAT._replace(weight=0, machine="m1")
     placement = on_machines(6, 3)
     placement = replace(placement, members={**placement.members, "g": seat})
-    assert decode_placement(placement.to_fact()).members == placement.members
-    assert decode_progress(encode_progress(MoveProgress(epoch=1, seat=seat))).seat == seat
+    assert decode_placement(placement.to_gossip_record()).members == placement.members
+    assert decode_progress(encode_progress(RebalanceProgress(epoch=1, seat=seat))).seat == seat
 
 
 def test_replicas_are_separated_when_members_report_shared_machine():
@@ -71,7 +77,9 @@ def test_node_that_clears_machine_setting_becomes_its_own_machine():
 
 def test_gateway_does_not_set_zone_of_its_machine():
     gateways = {f"g{i}": {"seat": SEAT._replace(weight=0, machine=f"n{i}")} for i in (1, 2)}
-    status = move_status_of(surveyed(next_of(surveyed(initial_placement(6, "abc"), **gateways))))
+    status = rebalance_status_of(
+        surveyed(next_of(surveyed(initial_placement(6, "abc"), **gateways)))
+    )
     zones = {share.node: share.zone for share in status.nodes}
     assert (zones["n1"], zones["g1"], status.zones_shared) == ("a", "a", [])
 

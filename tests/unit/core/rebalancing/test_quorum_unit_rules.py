@@ -7,11 +7,15 @@ import pytest
 
 from dynamo.core.cluster.placement import PlacementMember, QuorumUnit
 from dynamo.core.rebalancing.changes import MembershipChanges
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, MoveProgress, SpreadStage
 from dynamo.core.rebalancing.quorum_unit import (
     have_all_reached,
     is_due_to_count_machines,
     with_justified_unit,
+)
+from dynamo.core.rebalancing.rebalance_progress import (
+    ClusterRebalanceProgress,
+    RebalanceProgress,
+    SpreadStage,
 )
 from dynamo.core.rebalancing.transitions import founding_placement
 
@@ -69,13 +73,13 @@ def test_unit_returns_to_pending_when_writes_may_span_too_few_machines(before, a
 )
 def test_stage_needs_every_member_including_gateways(lag):
     placement = placement_on("Aabc")
-    done = MoveProgress(epoch=1, seat=PlacementMember(), spread_stage=SpreadStage.COMPARED)
+    done = RebalanceProgress(epoch=1, seat=PlacementMember(), spread_stage=SpreadStage.COMPARED)
     reports = dict.fromkeys(placement.members, done)
-    assert have_all_reached(ClusterMoveProgress(placement, reports), SpreadStage.COMPARED)
+    assert have_all_reached(ClusterRebalanceProgress(placement, reports), SpreadStage.COMPARED)
     del reports["n0"]
     if lag:
         reports["n0"] = replace(done, **lag)
-    assert not have_all_reached(ClusterMoveProgress(placement, reports), SpreadStage.COMPARED)
+    assert not have_all_reached(ClusterRebalanceProgress(placement, reports), SpreadStage.COMPARED)
 
 
 def test_plan_omits_unset_quorum_unit_for_older_nodes():
@@ -85,8 +89,10 @@ def test_plan_omits_unset_quorum_unit_for_older_nodes():
 @pytest.mark.parametrize("last", ["machine", "node", "silent"])
 def test_changeover_needs_the_setting_of_every_member(last):
     placement = replace(placement_on("aabc"), quorum_unit=QuorumUnit.NODE)
-    default = MoveProgress(epoch=1, seat=PlacementMember(), wants_machine_quorums=True)
+    default = RebalanceProgress(epoch=1, seat=PlacementMember(), wants_machine_quorums=True)
     reports = dict.fromkeys(["n0", "n1", "n2"], default)
     if last != "silent":
         reports["n3"] = replace(default, wants_machine_quorums=last == "machine")
-    assert is_due_to_count_machines(ClusterMoveProgress(placement, reports)) == (last == "machine")
+    assert is_due_to_count_machines(ClusterRebalanceProgress(placement, reports)) == (
+        last == "machine"
+    )

@@ -6,7 +6,7 @@ from msgspec.structs import astuple
 
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
-from dynamo.core.rebalancing.report import ASSUMED_BYTES_PER_S, move_status_of, preview_of
+from dynamo.core.rebalancing.report import ASSUMED_BYTES_PER_S, preview_of, rebalance_status_of
 from dynamo.core.rebalancing.transitions import begin_rebalance, finish_moves
 from tests.unit.core.rebalancing.clusters import (
     COPY_BYTES,
@@ -49,7 +49,7 @@ def test_preview_lists_risks():
 
 def test_finished_copies_count_as_done_before_and_after_cutover():
     for placement in REPLACING, finish_moves(REPLACING, REPLACING.members, MOVING[:4]):
-        status = move_status_of(surveyed(placement, copied=MOVING[:10], n5={"copy_s": 2.0}))
+        status = rebalance_status_of(surveyed(placement, copied=MOVING[:10], n5={"copy_s": 2.0}))
         assert (status.copies_done, status.copies_moving) == (10, 14)
         assert (status.bytes_left, status.left_s, status.waits) == (14 * COPY_BYTES, 28.0, [])
         assert astuple(status.moves[0])[1:] == (["n4"], ["n5"], 1.0, False)
@@ -57,7 +57,7 @@ def test_finished_copies_count_as_done_before_and_after_cutover():
 
 
 def test_there_is_no_estimate_before_the_first_copy():
-    assert move_status_of(surveyed(REPLACING)).left_s is None
+    assert rebalance_status_of(surveyed(REPLACING)).left_s is None
 
 
 def test_measured_copy_rate_replaces_assumed_rate():
@@ -65,24 +65,24 @@ def test_measured_copy_rate_replaces_assumed_rate():
     survey = surveyed(REPLACING, **paces)
     preview = preview_of("p", REPLACING, survey.progress_by_node)
     assert (preview.duration_s, preview.is_pace_measured) == (24 / 2, True)
-    assert move_status_of(survey).left_s == 24 / 2
-    assert move_status_of(surveyed(REPLACING, **paces, n5={"copy_s": 2.0})).left_s == 24 * 2
+    assert rebalance_status_of(survey).left_s == 24 / 2
+    assert rebalance_status_of(surveyed(REPLACING, **paces, n5={"copy_s": 2.0})).left_s == 24 * 2
 
 
 def test_blocked_rebalance_reports_cause_instead_of_estimate():
     stuck = {"copy_s": 2.0, "obstacle": "is full"}
     for silent, wait in ([], ("n5", 24, "is full")), (["n4"], ("n4", 24, "does not answer")):
-        status = move_status_of(surveyed(REPLACING, silent=silent, n5=stuck))
+        status = rebalance_status_of(surveyed(REPLACING, silent=silent, n5=stuck))
         assert ([*map(astuple, status.waits)], status.left_s) == ([wait], None)
 
 
 def test_removed_node_is_reported_dead_and_does_not_block_rebalance():
-    status = move_status_of(surveyed(REPLACING, removed=["n4"]))
+    status = rebalance_status_of(surveyed(REPLACING, removed=["n4"]))
     assert (states(status)["n4"], status.waits) == ("dead", [])
 
 
 def test_auto_admitted_node_is_reported_as_joining():
-    status = move_status_of(
+    status = rebalance_status_of(
         surveyed(FOUR, n5={}, n6={"seat": SEAT._replace(state=PlacementRole.WAITS)})
     )
     assert (status.waiting, states(status)) == (["n5", "n6"], {"n5": "joining"})
@@ -96,13 +96,14 @@ def test_status_reports_needed_and_reachable_voters():
         (surveyed(FOUR, removed=["n3", "n4"]), (2, 2)),
         (surveyed(FOUR, silent=["n4"], n1=wiped), (4, 3)),
     ]:
-        assert astuple(move_status_of(survey).majority) == needed_and_reached
+        assert astuple(rebalance_status_of(survey).majority) == needed_and_reached
 
 
 def test_partitions_that_lack_a_zone_are_listed_until_they_have_moved():
     zoned = replace(FOUR, members=seats(4, "abc"))
     both = [p for p, nodes in enumerate(FOUR.replicas) if {"n1", "n4"} <= {*nodes}]
-    assert move_status_of(surveyed(zoned)).zones_shared == both != []
+    assert rebalance_status_of(surveyed(zoned)).zones_shared == both != []
     assert (
-        move_status_of(surveyed(finished(begin_rebalance(zoned, zoned.members)))).zones_shared == []
+        rebalance_status_of(surveyed(finished(begin_rebalance(zoned, zoned.members)))).zones_shared
+        == []
     )

@@ -3,8 +3,8 @@
 import pytest
 
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
-from dynamo.core.rebalancing.move_progress import decode_progress, encode_progress
-from dynamo.core.rebalancing.report import move_status_of
+from dynamo.core.rebalancing.rebalance_progress import decode_progress, encode_progress
+from dynamo.core.rebalancing.report import rebalance_status_of
 from dynamo.core.rebalancing.shared_disks import DiskSpace
 from dynamo.errors import BadRequest
 from tests.unit.core.rebalancing.clusters import COPY_BYTES, SEAT, initial_placement, surveyed
@@ -30,7 +30,7 @@ def test_nodes_that_fit_only_separately_are_rejected():
     with pytest.raises(BadRequest, match="a, b share a disk"):
         planned_placement(JOIN, survey)
     assert not survey.admissible_nodes
-    assert [wait.node for wait in move_status_of(survey).waits] == ["a", "b"]
+    assert [wait.node for wait in rebalance_status_of(survey).waits] == ["a", "b"]
 
 
 @pytest.mark.parametrize(

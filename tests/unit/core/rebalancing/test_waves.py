@@ -9,9 +9,9 @@ from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
-from dynamo.core.rebalancing.move_progress import ChunkProgress
 from dynamo.core.rebalancing.next_placement import next_automatic_placement
-from dynamo.core.rebalancing.report import move_status_of
+from dynamo.core.rebalancing.rebalance_progress import ChunkProgress
+from dynamo.core.rebalancing.report import rebalance_status_of
 from dynamo.core.rebalancing.waves import WAVE_COPIES_MIN, split_into_waves
 from tests.unit.core.rebalancing.clusters import (
     COPY_BYTES,
@@ -72,7 +72,7 @@ def test_queued_partition_is_served_by_old_replicas_only():
 
 
 def test_status_includes_queued_copies():
-    status = move_status_of(surveyed(growing()))
+    status = rebalance_status_of(surveyed(growing()))
     assert (status.copies_moving, status.copies_done, status.is_settled) == (48, 0, False)
 
 
@@ -81,7 +81,7 @@ def test_next_wave_starts_in_epoch_that_ends_previous_wave():
     for _ in range(-(-48 // WAVE_COPIES)):
         assert 0 < joint_copies(placement)["n4"] <= WAVE_COPIES
         placement = following(placement, copied=range(64), may_switch_some=False)
-        assert decode_placement(placement.to_fact()).queued == placement.queued
+        assert decode_placement(placement.to_gossip_record()).queued == placement.queued
     assert (placement.replicas, placement.targets) == (first.target_replicas, {})
 
 

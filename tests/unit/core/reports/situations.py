@@ -33,9 +33,17 @@ def _report(fields):
 
 
 def situation(
-    count=4, *, machines=None, down=(), joining=(), ns=(3,), quorums=None, moving=None, **vitals
+    count=4,
+    *,
+    machines=None,
+    down=(),
+    joining=(),
+    ns=(3,),
+    quorums=None,
+    moving=None,
+    **local_health,
 ):
-    """Nodes n1, n2, ... as n1 sees them; `n2={...}` changes the vitals of n2."""
+    """Nodes n1, n2, ... as n1 sees them; `n2={...}` changes the local health of n2."""
     names = [f"n{i + 1}" for i in range(count)]
     serving = [name for name in names if name not in joining]
     well = {
@@ -52,7 +60,7 @@ def situation(
             opinion="down" if name in down else "up",
             partitions=sum(name in nodes for nodes in replicas_of(serving, ns[0])),
             away_since_ms=NOW_MS - 240_000 if name in down else None,
-            vitals=None if name in down else _report(well | vitals.get(name, {})),
+            vitals=None if name in down else _report(well | local_health.get(name, {})),
         )
         for name in names
     ]

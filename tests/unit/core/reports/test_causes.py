@@ -22,8 +22,8 @@ def counted(**counts):
     return {"recent": EventCounts(**counts)}
 
 
-def with_lagging_n2(**vitals):
-    cluster = situation(**vitals)
+def with_lagging_n2(**local_health):
+    cluster = situation(**local_health)
     nodes = [replace(node, is_lagging=node.node == "n2") for node in cluster.nodes]
     return replace(cluster, nodes=nodes)
 

@@ -14,7 +14,7 @@ from dynamo.core.reports.key_copies import compare_copies, summarize_copy
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 
-ROUTE = SimpleNamespace(preference=SimpleNamespace(primaries=["n1"], newcomers=()), slots=())
+ROUTE = SimpleNamespace(preference=SimpleNamespace(primaries=["n1"], joining_replicas=()), slots=())
 OWNERS = ActorOwners("cluster", ["n1"], RegionConfig())
 
 

@@ -34,5 +34,5 @@ def test_regions_name_only_permitted_buckets():
 
 def test_blocked_transactions_are_counted_without_their_errors():
     blocked = {f"a key cannot be unlocked: {ERROR}": 2, "a key cannot be unlocked: timed out": 1}
-    vitals = LocalHealthReport(held_bytes=0, room_bytes=0, blocked_transactions=blocked)
-    assert carts_only().vitals(vitals).blocked_transactions == {"a key cannot be unlocked": 3}
+    local_health = LocalHealthReport(held_bytes=0, room_bytes=0, blocked_transactions=blocked)
+    assert carts_only().vitals(local_health).blocked_transactions == {"a key cannot be unlocked": 3}

@@ -54,7 +54,7 @@ def test_one_way_isolated_node_is_reported():
     assert "at n2" in judge_health(situation(3, n2={"unreached": ["n1", "n3"]})).clients
 
 
-def failing(names, down, refilling, quorums):
+def failing(names, down, rebuilding, quorums):
     """By the real tallies: for reads and for writes, whether each partition fails."""
     found = {"reads": [], "writes": []}
     for primaries in replicas_of(names, quorums.read.n)[: len(names)]:
@@ -67,7 +67,7 @@ def failing(names, down, refilling, quorums):
             Tally(quorums.write, slots, machines_max=0),
         )
         for node in asked:
-            answer = read.record_failure if node in refilling else read.record_success
+            answer = read.record_failure if node in rebuilding else read.record_success
             answer(node) if node in live else read.record_not_found(node)
             write.record_success(node)
         found["reads"].append(read.verdict is not QuorumVerdict.MET)
@@ -79,13 +79,13 @@ def failing(names, down, refilling, quorums):
 def test_predicted_quorum_failures_match_request_outcomes(data, count, n, sloppy):
     names = [f"n{i + 1}" for i in range(count)]
     down = data.draw(st.sets(st.sampled_from(names))) - {"n1"}
-    refilling = data.draw(st.sets(st.sampled_from(names), max_size=2))
+    rebuilding = data.draw(st.sets(st.sampled_from(names), max_size=2))
     quorums = needing(n, data.draw(st.integers(1, n)), data.draw(st.integers(0, n)), sloppy=sloppy)
-    vitals = {node: {"refills": True} for node in refilling}
-    now = situation(count, down=sorted(down), ns=(n,), quorums={quorums: ["t"]}, **vitals)
+    local_health = {node: {"refills": True} for node in rebuilding}
+    now = situation(count, down=sorted(down), ns=(n,), quorums={quorums: ["t"]}, **local_health)
     outlook = QuorumOutlook(HealthSummary(now))
-    present = failing(names, down, refilling, quorums)
-    futures = [failing(names, down | {node}, refilling, quorums) for node in {*names} - down]
+    present = failing(names, down, rebuilding, quorums)
+    futures = [failing(names, down | {node}, rebuilding, quorums) for node in {*names} - down]
     for prediction, cases in ((outlook.now, [present]), (outlook.after_a_failure, futures)):
         for kind in ("reads", "writes"):
             fails = [fails for case in cases for fails in case[kind]]

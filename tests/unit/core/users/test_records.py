@@ -4,29 +4,29 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.gossip_records import GossipRecord
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import ANY, Grant, Permission
 from dynamo.core.users.rates import SUBJECTS_MAX, RateLimiter
-from dynamo.core.users.records import UserRecord, decode_user, join_users, user_fact
+from dynamo.core.users.records import UserRecord, decode_user, join_users, user_gossip_record
 from dynamo.core.users.registry import USER_BYTES_MAX, UserRegistry
 from dynamo.errors import BadRequest, CodecError
 
 READ, WRITE = Grant(Permission.GET, "t"), Grant(Permission.PUT, "t", "b")
 
 
-def registry_of(*facts):
+def registry_of(*gossip_records):
     registry = UserRegistry()
-    for fact in facts:
-        registry.apply(fact)
+    for gossip_record in gossip_records:
+        registry.apply(gossip_record)
     return registry
 
 
-MADE = UserRegistry().creation_fact("app", b"1", UserChange(grant=[READ]), b"first")
+MADE = UserRegistry().creation_gossip_record("app", b"1", UserChange(grant=[READ]), b"first")
 
 
-def changed(fact=MADE, password=None, **change):
-    return registry_of(fact).change_fact("app", UserChange(**change), password)
+def changed(gossip_record=MADE, password=None, **change):
+    return registry_of(gossip_record).change_gossip_record("app", UserChange(**change), password)
 
 
 def joined(one, other):
@@ -35,7 +35,7 @@ def joined(one, other):
 
 
 @st.composite
-def facts(draw):
+def gossip_records(draw):
     record = UserRecord()
     for step in draw(st.lists(st.sampled_from("crsssv"), max_size=6)):
         if record.is_removed:
@@ -45,10 +45,10 @@ def facts(draw):
         else:
             value = draw(st.sampled_from([None, b"x", b"y"]))
             record = record.with_values({(draw(st.sampled_from("ab")),): value})
-    return user_fact("app", record)
+    return user_gossip_record("app", record)
 
 
-@given(facts(), facts(), facts())
+@given(gossip_records(), gossip_records(), gossip_records())
 def test_the_join_is_commutative_associative_and_idempotent(a, b, c):
     assert join_users(a, b) == join_users(b, a)
     assert join_users(join_users(a, b), c) == join_users(a, join_users(b, c))
@@ -58,7 +58,7 @@ def test_the_join_is_commutative_associative_and_idempotent(a, b, c):
 @given(st.binary(max_size=40))
 def test_arbitrary_bytes_raise_only_codec_error(body):
     try:
-        _, record = decode_user(Fact(b"uapp", b"", body))
+        _, record = decode_user(GossipRecord(b"uapp", b"", body))
     except CodecError:
         return
     assert isinstance(record, UserRecord)
@@ -71,11 +71,13 @@ def test_revocation_survives_concurrent_change():
 
 def test_removal_wins_and_recreated_user_has_no_old_grants():
     removal, granted = (
-        registry_of(MADE).removal_fact("app"),
+        registry_of(MADE).removal_gossip_record("app"),
         changed(changed(grant=[WRITE]), b"second"),
     )
     assert joined(removal, granted) is None
-    user = joined(registry_of(removal).creation_fact("app", b"0", UserChange(), b"third"), granted)
+    user = joined(
+        registry_of(removal).creation_gossip_record("app", b"0", UserChange(), b"third"), granted
+    )
     assert (user.info.grants, user.passwords) == ([], [b"third"])
 
 
@@ -118,7 +120,7 @@ def test_invalid_change_is_rejected(change):
 @pytest.mark.parametrize("name", ["app", "", "a:b", "a\n", "local-admin", "x" * 65])
 def test_duplicate_or_invalid_name_is_rejected(name):
     with pytest.raises(BadRequest):
-        registry_of(MADE).creation_fact(name, b"1", UserChange(), b"p")
+        registry_of(MADE).creation_gossip_record(name, b"1", UserChange(), b"p")
 
 
 @pytest.mark.parametrize("count", [1, 3, 1000])

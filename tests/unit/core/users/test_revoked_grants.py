@@ -17,11 +17,13 @@ def grants(day):
 
 
 def rotate_grants(registry):
-    first = known = registry.creation_fact("app", b"1", UserChange(grant=grants(0)), b"password")
+    first = known = registry.creation_gossip_record(
+        "app", b"1", UserChange(grant=grants(0)), b"password"
+    )
     for day in range(1, 60):
         registry.apply(known)
         change = UserChange(grant=grants(day), revoke=grants(day - 1))
-        known = join_users(known, registry.change_fact("app", change, None))
+        known = join_users(known, registry.change_gossip_record("app", change, None))
     registry.apply(join_users(first, known))
 
 

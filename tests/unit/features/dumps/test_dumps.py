@@ -228,7 +228,9 @@ def registry_of(types=None, **buckets):
     registry = PropertyRegistry(types or {}, {})
     for name, changes in buckets.items():
         registry.apply(
-            registry.decode(registry.change_fact(Bucket(b"default", name.encode()), changes, "n1"))
+            registry.decode(
+                registry.change_gossip_record(Bucket(b"default", name.encode()), changes, "n1")
+            )
         )
     return registry
 
@@ -398,8 +400,8 @@ def test_defaults_conflict_if_they_cannot_be_set_on_each_bucket():
 @pytest.mark.parametrize("changes", [{"ttl_s": 9}, {"last_write_wins": True}])
 def test_plan_keeps_a_reset(changes):
     source = registry_of(b=changes)
-    target = source.with_fact(source.reset_fact(BUCKET, "n1"))
-    changed_since = target.with_fact(target.change_fact(BUCKET, {"r": 1}, "n1"))
+    target = source.with_gossip_record(source.reset_gossip_record(BUCKET, "n1"))
+    changed_since = target.with_gossip_record(target.change_gossip_record(BUCKET, {"r": 1}, "n1"))
     for registry in (target, changed_since):
         plan = planned(source, registry)
         assert (plan.missing, plan.conflicts) == ({}, [])
@@ -408,7 +410,7 @@ def test_plan_keeps_a_reset(changes):
 
 def test_reset_bucket_regains_siblings_only_if_it_is_empty():
     source = registry_of(b={"allow_mult": True, "ttl_s": 9})
-    target = source.with_fact(source.reset_fact(BUCKET, "n1"))
+    target = source.with_gossip_record(source.reset_gossip_record(BUCKET, "n1"))
     plan = planned(source, target)
     assert (plan.missing, plan.conflicts) == ({BUCKET: {"allow_mult": True}}, [])
     plan = planned(source, target, occupied={BUCKET})
@@ -418,7 +420,11 @@ def test_reset_bucket_regains_siblings_only_if_it_is_empty():
 @pytest.mark.parametrize("is_reset", [False, True])
 def test_only_an_empty_bucket_gets_a_datatype(is_reset):
     source = registry_of(b={"datatype": "set"})
-    target = source.with_fact(source.reset_fact(BUCKET, "n1")) if is_reset else registry_of()
+    target = (
+        source.with_gossip_record(source.reset_gossip_record(BUCKET, "n1"))
+        if is_reset
+        else registry_of()
+    )
     plan = planned(source, target)
     assert (plan.missing, plan.conflicts) == ({BUCKET: {"datatype": "set"}}, [])
     plan = planned(source, target, occupied={BUCKET})
@@ -442,7 +448,7 @@ def test_plan_follows_the_decision_table(changes, applied_to, state):
     source = with_defaults(defaults, b=changes)
     target = with_defaults(defaults)
     if "reset" in state:
-        target = source.with_fact(source.reset_fact(BUCKET, "n1"))
+        target = source.with_gossip_record(source.reset_gossip_record(BUCKET, "n1"))
     plan = planned(source, target, occupied={BUCKET} if "occupied" in state else ())
     assert plan.missing == ({BUCKET: changes} if state in applied_to else {})
 
@@ -526,8 +532,8 @@ def test_last_write_wins_conflicts_if_the_target_has_set_dvv_enabled():
 )
 def test_reset_bucket_with_the_same_reads_is_restored_with_a_warning(dumped, set_since, occupied):
     source = registry_of(b=dumped)
-    target = source.with_fact(source.reset_fact(BUCKET, "n1"))
-    target = target.with_fact(target.change_fact(BUCKET, set_since, "n1"))
+    target = source.with_gossip_record(source.reset_gossip_record(BUCKET, "n1"))
+    target = target.with_gossip_record(target.change_gossip_record(BUCKET, set_since, "n1"))
     plan = planned(source, target, occupied=occupied)
     assert (plan.missing, plan.conflicts) == ({}, [])
     assert any("was reset" in note and "last_write_wins" in note for note in plan.notes)
@@ -535,6 +541,8 @@ def test_reset_bucket_with_the_same_reads_is_restored_with_a_warning(dumped, set
 
 def test_reset_bucket_that_would_hide_siblings_prevents_the_restore():
     source = registry_of(b={"allow_mult": True})
-    target = source.with_fact(source.reset_fact(BUCKET, "n1"))
-    target = target.with_fact(target.change_fact(BUCKET, {"last_write_wins": True}, "n1"))
+    target = source.with_gossip_record(source.reset_gossip_record(BUCKET, "n1"))
+    target = target.with_gossip_record(
+        target.change_gossip_record(BUCKET, {"last_write_wins": True}, "n1")
+    )
     assert planned(source, target).conflicts

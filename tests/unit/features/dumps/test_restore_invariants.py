@@ -62,9 +62,13 @@ def new_cluster(defaults=None):
 
 def with_properties(registry, name, given):
     if registry.properties_of(name):
-        return registry.with_fact(registry.change_fact(name, given, "n1"))
-    registry = registry.with_fact(registry.type_creation_fact(name.bucket_type, given, "n1"))
-    return registry.with_fact(registry.type_activation_fact(name.bucket_type, "n1"))
+        return registry.with_gossip_record(registry.change_gossip_record(name, given, "n1"))
+    registry = registry.with_gossip_record(
+        registry.type_creation_gossip_record(name.bucket_type, given, "n1")
+    )
+    return registry.with_gossip_record(
+        registry.type_activation_gossip_record(name.bucket_type, "n1")
+    )
 
 
 def is_usable(registry):
@@ -86,8 +90,12 @@ def with_random_changes(rng, registry, names, values):
                 changed = with_properties(registry, name, given)
                 if is_usable(changed):
                     registry = changed
-        if name.bucket and rng.random() < 0.3 and (reset := registry.reset_fact(name, "n1")):
-            registry = registry.with_fact(reset)
+        if (
+            name.bucket
+            and rng.random() < 0.3
+            and (reset := registry.reset_gossip_record(name, "n1"))
+        ):
+            registry = registry.with_gossip_record(reset)
     return registry
 
 

@@ -10,7 +10,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.features.dumps.rules.contents import DumpOrigin, KeySelection
 from dynamo.features.dumps.rules.decisions import RestoreRules, decide
-from dynamo.features.dumps.rules.origins import completed_restore_fact, restored_until_ms
+from dynamo.features.dumps.rules.origins import completed_restore_gossip_record, restored_until_ms
 from dynamo.features.dumps.rules.states import validate_states
 
 A, B = b"a" * 8, b"b" * 8
@@ -92,11 +92,13 @@ def test_replace_does_not_revive_a_key_whose_tombstone_is_unrelated():
 
 def test_later_dump_brings_only_keys_that_the_restored_dump_could_not_have_had():
     origin = DumpOrigin("shop", 1)
-    fact = completed_restore_fact(origin, KeySelection(b"default", b"b"), 15)
+    record = completed_restore_gossip_record(origin, KeySelection(b"default", b"b"), 15)
 
     def verdict(state, dumped_ms, bucket=b"b", origin=origin):
-        facts = {fact.name: fact}
-        until_ms = restored_until_ms(facts.get, origin, dumped_ms, Bucket(b"default", bucket))
+        gossip_records = {record.name: record}
+        until_ms = restored_until_ms(
+            gossip_records.get, origin, dumped_ms, Bucket(b"default", bucket)
+        )
         rules = RestoreRules(Conflicts.CAUSAL, known_until_ms=until_ms)
         return decide(dumped_state(state), b"", rules, NOW_MS)[0]
 

@@ -90,7 +90,7 @@ async def test_idle_server_resumes_lag_measurement_on_request(node, monkeypatch)
 async def test_rebuilding_node_responds_to_ping_but_is_not_ready(node, client):
     assert (await client.get("/ready")).status == 200
     add_members(node, n2=(0,))
-    node.stores.refill.begin_after_disk_loss()
+    node.stores.rebuild.begin_after_disk_loss()
     unready = await client.get("/ready")
     assert (unready.status, "rebuilt" in unready.text) == (503, True)
     assert (await client.get("/ping")).status == 200
@@ -117,7 +117,7 @@ async def test_quorum_check_may_pass_while_rebuilding_but_not_while_stopping(nod
     assert (await client.get("/ready?quorum=http")).status == 200
     assert "redis_port" in (await client.get("/ready?quorum=redis")).text
     add_members(node, n2=(0,))
-    node.stores.refill.begin_after_disk_loss()
+    node.stores.rebuild.begin_after_disk_loss()
     assert "rebuilt" in (await client.get("/ready")).text
     assert (await client.get("/ready?quorum=http")).status == 200
     node.is_withdrawn = True

@@ -1,10 +1,10 @@
-"""Limits for facts, and the hash of the members."""
+"""Limits for gossip records, and the hash of the members."""
 
 import pytest
 
 from dynamo.core.buckets.property_registry import REGISTRY_BYTES_MAX, PropertyRegistry
-from dynamo.core.cluster.fact_budget import BYTES_MAX, RECORDS_MAX
-from dynamo.core.cluster.facts import FACT_BYTES_MAX, Fact
+from dynamo.core.cluster.gossip_record_budget import BYTES_MAX, RECORDS_MAX
+from dynamo.core.cluster.gossip_records import GOSSIP_RECORD_BYTES_MAX, GossipRecord
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import Overloaded
@@ -18,21 +18,21 @@ def view() -> ClusterView:
     return ClusterView(N1, 32, PropertyRegistry({}, {}))
 
 
-def record(number: int) -> Fact:
-    return replicas.record(NodeId(f"n{number}"), MemberState.JOINING).to_fact()
+def record(number: int) -> GossipRecord:
+    return replicas.record(NodeId(f"n{number}"), MemberState.JOINING).to_gossip_record()
 
 
-def later(number: int, body: bytes = b"") -> Fact:
-    """A fact of an unknown kind, as from a later version."""
-    return Fact(b"?%d" % number, b"1", body)
+def later(number: int, body: bytes = b"") -> GossipRecord:
+    """A gossip record of an unknown kind, as from a later version."""
+    return GossipRecord(b"?%d" % number, b"1", body)
 
 
 def fill(known: ClusterView) -> int:
-    """Merge large facts until the limit is reached. Returns their number."""
-    body = bytes(FACT_BYTES_MAX - 100)
+    """Merge large gossip records until the limit is reached. Returns their number."""
+    body = bytes(GOSSIP_RECORD_BYTES_MAX - 100)
     for number in range(BYTES_MAX // len(body) + 1):
         try:
-            known.merge_fact(later(number, body))
+            known.merge_gossip_record(later(number, body))
         except Overloaded:
             return number
     raise AssertionError("there is no bound")
@@ -41,24 +41,26 @@ def fill(known: ClusterView) -> int:
 def test_gossip_record_size_limit_is_well_above_client_limit() -> None:
     known = view()
     count = fill(known)
-    assert 3 * REGISTRY_BYTES_MAX < known.facts.size_bytes <= BYTES_MAX
-    assert len(known.facts) == count
-    # A fact that is already known, or no larger than before, needs no extra space.
-    assert not known.merge_fact(later(0))
-    assert known.merge_fact(later(0)._replace(version=b"2"))
+    assert 3 * REGISTRY_BYTES_MAX < known.gossip_records.size_bytes <= BYTES_MAX
+    assert len(known.gossip_records) == count
+    # A gossip record that is already known, or no larger than before, needs no extra space.
+    assert not known.merge_gossip_record(later(0))
+    assert known.merge_gossip_record(later(0)._replace(version=b"2"))
 
 
 def test_number_of_gossip_records_is_limited() -> None:
     known = view()
     for number in range(RECORDS_MAX):
-        known.merge_fact(later(number))
+        known.merge_gossip_record(later(number))
     with pytest.raises(Overloaded):
-        known.merge_fact(later(RECORDS_MAX))
-    assert known.merge_fact(later(0)._replace(version=b"2"))
-    assert known.merge_fact(record(2))
+        known.merge_gossip_record(later(RECORDS_MAX))
+    assert known.merge_gossip_record(later(0)._replace(version=b"2"))
+    assert known.merge_gossip_record(record(2))
     # The bound applies neither to other kinds of record, nor to the node's own disk.
-    assert known.merge_fact(known.properties.change_fact(Bucket(b"default", b"b"), {"r": 1}, N1))
-    assert known.merge_fact(later(RECORDS_MAX), is_stored=True)
+    assert known.merge_gossip_record(
+        known.properties.change_gossip_record(Bucket(b"default", b"b"), {"r": 1}, N1)
+    )
+    assert known.merge_gossip_record(later(RECORDS_MAX), is_stored=True)
 
 
 @pytest.mark.parametrize("name", [b"", b"bucket"])
@@ -66,7 +68,9 @@ def test_only_n_val_changes_are_reported_to_the_hash_trees(name):
     known, calls = view(), []
     known.on_n_val_change.append(lambda: calls.append(None))
     for changes, expected in [({"r": 1}, 0), ({"n_val": 2}, 1), ({"w": 1}, 1)]:
-        known.merge_fact(known.properties.change_fact(Bucket(b"default", name), changes, N1))
+        known.merge_gossip_record(
+            known.properties.change_gossip_record(Bucket(b"default", name), changes, N1)
+        )
         assert len(calls) == expected
 
 
@@ -74,16 +78,16 @@ def test_space_is_reserved_for_member_records() -> None:
     known = view()
     fill(known)
     for number in range(2, 20):
-        assert known.merge_fact(record(number))
+        assert known.merge_gossip_record(record(number))
     assert len(known.peers()) == 18
 
 
 def test_members_hash_depends_only_on_member_records() -> None:
     one, other = view(), view()
     for number in range(3):
-        one.merge_fact(record(number))
-        other.merge_fact(record(2 - number))
-    other.merge_fact(later(0))
+        one.merge_gossip_record(record(number))
+        other.merge_gossip_record(record(2 - number))
+    other.merge_gossip_record(later(0))
     assert one.members_hash == other.members_hash
     member = one.membership.get(NodeId("n2"))
     assert member is not None

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.cluster.facts import encode_fact
+from dynamo.core.cluster.gossip_records import encode_gossip_record
 from dynamo.core.cluster.placement import PlacementMember, first_placement
 from dynamo.errors import PeerLost, StaleEpoch, UnknownEpoch
 from dynamo.node.membership.cluster_view import ClusterView
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.core
 
 AHEAD, PASSED = UnknownEpoch(""), StaleEpoch("")
 NOW, NEXT = (
-    replace(first_placement({N1: PlacementMember()}, [(N1,)]), epoch=epoch).to_fact()
+    replace(first_placement({N1: PlacementMember()}, [(N1,)]), epoch=epoch).to_gossip_record()
     for epoch in (5, 6)
 )
 REQUEST = ReplicaPut(b"key", b"", "", 5)
@@ -34,7 +34,7 @@ class Sender(Replicas):
         super().__init__()
         view = ClusterView(N1, 1, PropertyRegistry({}, {}, claimant=N1))
         self.epochs = epochs.EpochSynchroniser(view, SimpleNamespace(on_stored=[]), self)
-        self.epochs.on_fact_stored(NOW)
+        self.epochs.on_gossip_record_stored(NOW)
         self.replies = []
 
     def ask(self, node, *answers):
@@ -68,7 +68,7 @@ async def test_placement_fetch_is_retried_until_it_succeeds():
     sender = Sender().ask(N2, PASSED).ask(N2, PASSED).ask(N3, PASSED)
     assert sender.names() == [N2, N3]
     sender.answer(N2, PeerLost("gone"))
-    sender.ask(N2, PASSED, PlacementReply(encode_fact(NEXT))).ask(N2, PASSED)
+    sender.ask(N2, PASSED, PlacementReply(encode_gossip_record(NEXT))).ask(N2, PASSED)
     assert sender.names() == [N3]
 
 
@@ -83,7 +83,7 @@ async def test_requests_waiting_for_lagging_peer_are_limited(monkeypatch):
 async def test_only_latest_learn_placement_request_waits_for_disk():
     node, replies = Sender().epochs, []
     for _ in range(3):
-        ask(node, LearnPlacement(encode_fact(NEXT)), replies.append)
+        ask(node, LearnPlacement(encode_gossip_record(NEXT)), replies.append)
     assert [*map(type, replies)] == [UnknownEpoch] * 2
-    node.on_fact_stored(NEXT)
+    node.on_gossip_record_stored(NEXT)
     assert replies[2:] == [Done()]

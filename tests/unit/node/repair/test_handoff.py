@@ -68,7 +68,7 @@ class Holder:
     def know(self, *nodes: NodeId, state: MemberState = MemberState.MEMBER) -> None:
         for number, node in enumerate(nodes):
             tokens = (number,) if state is MemberState.MEMBER else ()
-            self.view.merge_fact(record(node, state, tokens).to_fact())
+            self.view.merge_gossip_record(record(node, state, tokens).to_gossip_record())
 
     async def sent(self, count: int) -> list[tuple[NodeId, bytes]]:
         """The nodes and keys of all unanswered writes; there must be `count`."""

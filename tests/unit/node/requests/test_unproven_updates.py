@@ -29,10 +29,10 @@ def increment(node):
 
 
 async def test_coordinator_with_lost_promises_does_not_count_local_copy():
-    refilling = SimpleNamespace(has_all_data=False, may_have_lost=lambda _: True)
+    rebuilding = SimpleNamespace(has_all_data=False, may_have_lost=lambda _: True)
     async with running() as node:
         await increment(node)
-        with patch.object(node.terms.acceptor, "_refill", refilling), pytest.raises(QuorumError):
+        with patch.object(node.terms.acceptor, "_rebuild", rebuilding), pytest.raises(QuorumError):
             await increment(node)
 
 

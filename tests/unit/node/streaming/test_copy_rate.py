@@ -1,7 +1,7 @@
 """The copy rate that a node measures during a move."""
 
 from dynamo.node.calls import await_commit
-from dynamo.node.streaming.copy_rate import BYTES_MIN, MoveMeter
+from dynamo.node.streaming.copy_rate import BYTES_MIN, RebalanceMeter
 from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
@@ -9,7 +9,7 @@ from dynamo.storage.tables import Table
 
 async def test_rate_measured_in_large_rebalance_survives_small_rebalance_and_restart():
     now_s, engine = 0.0, MemoryEngine(SimulatedDisk())
-    pace = MoveMeter(engine, lambda: now_s)
+    pace = RebalanceMeter(engine, lambda: now_s)
     assert pace.bytes_per_s == 0
     for name, size_bytes in (b"large", BYTES_MIN), (b"small", 1000):
         pace.begin()
@@ -20,4 +20,4 @@ async def test_rate_measured_in_large_rebalance_survives_small_rebalance_and_res
         now_s += 2
         pace.record_partition_copied()
         assert pace.copy_s == 2
-    assert BYTES_MIN / 2 <= MoveMeter(engine, lambda: now_s).bytes_per_s < BYTES_MIN / 2 + 100
+    assert BYTES_MIN / 2 <= RebalanceMeter(engine, lambda: now_s).bytes_per_s < BYTES_MIN / 2 + 100

@@ -31,7 +31,7 @@ class SubscriptionPoller(Part):
         self._up_to_date_nodes = {view.me}
         self._nodes_in_table: set[NodeId] = set()
         view.on_return.append(self._poll_all)
-        view.on_change.append(lambda _fact: self._poll_all())
+        view.on_change.append(lambda _gossip_record: self._poll_all())
 
     def jobs(self) -> Mapping[str, Job]:
         return {"polls for subscriptions": self._retry}

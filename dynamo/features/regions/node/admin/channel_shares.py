@@ -10,16 +10,16 @@ from dynamo.features.redis.messages.pubsub import RegionChannels
 from dynamo.features.regions.node.link import RegionLink
 from dynamo.features.regions.node.local_region import LocalRegion
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.cluster_view import GOSSIP_RECORDS_MAX, ClusterView
+from dynamo.node.membership.publisher import GossipRecordPublisher
 
 
 async def change_channel_share(
-    view: ClusterView, publisher: FactPublisher, local: LocalRegion, request: ChannelSharing
+    view: ClusterView, publisher: GossipRecordPublisher, local: LocalRegion, request: ChannelSharing
 ) -> None:
     """Begin, change or end the sharing of pub/sub channels. Raises `BadRequest` if invalid."""
-    fact = view.regions.channels.change_fact(local.config, request)
-    await publisher.publish(fact, peers_max=FACTS_MAX)
+    record = view.regions.channels.change_gossip_record(local.config, request)
+    await publisher.publish(record, peers_max=GOSSIP_RECORDS_MAX)
 
 
 async def channel_share_status(

@@ -32,7 +32,7 @@ from dynamo.features.regions.node.sending.replication_streams import Replication
 from dynamo.features.regions.node.services import RegionServices
 from dynamo.node.calls import call_all
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.publisher import GossipRecordPublisher
 from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.settings.toml_files import parse_address
 
@@ -44,7 +44,7 @@ class RegionCommands(Part):
         self,
         ctx: NodeContext,
         services: RegionServices,
-        publisher: FactPublisher,
+        publisher: GossipRecordPublisher,
         channels: ReplicationStreams,
         reporting: RegionReporter,
     ) -> None:
@@ -72,7 +72,7 @@ class RegionCommands(Part):
     def _readiness(self, request: ReadChangeReadiness) -> RegionChangeReadiness:
         stores = self._services.stores
         prefix = request.prefix
-        if prefix and not (stores.hints.is_empty and stores.refill.has_all_data):
+        if prefix and not (stores.hints.is_empty and stores.rebuild.has_all_data):
             raise NotReady("replica repair is still in progress; try again")
         partitions = range(self._view.ring.partitions if prefix else 0)
         holds = any(stores.objects.keys(partition, prefix, b"", 1)[0] for partition in partitions)

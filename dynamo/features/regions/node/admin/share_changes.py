@@ -38,8 +38,8 @@ from dynamo.features.regions.node.link import RegionLink
 from dynamo.features.regions.node.local_region import LocalRegion
 from dynamo.features.regions.node.tombstone_collection import in_flight_wait_s
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.cluster_view import GOSSIP_RECORDS_MAX, ClusterView
+from dynamo.node.membership.publisher import GossipRecordPublisher
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class ShareChanger:
         self,
         ctx: NodeContext,
         view: ClusterView,
-        publisher: FactPublisher,
+        publisher: GossipRecordPublisher,
         local: LocalRegion,
         link: RegionLink,
     ) -> None:
@@ -84,7 +84,8 @@ class ShareChanger:
         fences = self._view.regions.fences
         if not request.among and request.prefix in fences.prefixes_fenced_by_restore:
             await self._publisher.publish(
-                fences.lift_restore_fence_fact(request.prefix), peers_max=FACTS_MAX
+                fences.lift_restore_fence_gossip_record(request.prefix),
+                peers_max=GOSSIP_RECORDS_MAX,
             )
             return ""
         for prefix, reason in fences.prefixes_fenced_by_restore.items():

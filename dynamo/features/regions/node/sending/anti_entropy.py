@@ -186,7 +186,7 @@ class RegionAntiEntropy:
         owned = [
             partition for partition in held if first_reachable_replica(view, partition) == view.me
         ]
-        is_refilled = self._stores.refill.has_all_data
+        is_rebuilt = self._stores.rebuild.has_all_data
         try:
             await self._flusher.send_generations(self._origin, self._region, is_pass=is_pass)
             await await_commit(
@@ -200,7 +200,7 @@ class RegionAntiEntropy:
         except DynamoError as error:
             self.problem = str(error)
             return False
-        if is_whole := is_whole and is_refilled:
+        if is_whole := is_whole and is_rebuilt:
             self.compared_s = began_s
             self.problem = ""
             self._ending_pass = (

@@ -1,4 +1,4 @@
-"""JSON in gossiped facts, size-limited and strictly parsed so that all nodes decode it alike."""
+"""JSON in gossip records, size-limited and strictly parsed so that all nodes decode it alike."""
 
 import json
 import math
@@ -22,8 +22,8 @@ def to_json_text(json_value: object) -> bytes:
         raise BadRequest(f"cannot encode as JSON: {error}") from error
 
 
-def encode_fact_body(document: Mapping[str, object], what: str) -> bytes:
-    """Encode a JSON object as a fact body. `what` is the object's name in error messages.
+def encode_gossip_record_body(document: Mapping[str, object], what: str) -> bytes:
+    """Encode a JSON object as a gossip record body. `what` is the object's name in error messages.
 
     Raises:
         BadRequest: it is too large, or cannot be written as JSON.
@@ -34,8 +34,8 @@ def encode_fact_body(document: Mapping[str, object], what: str) -> bytes:
     return body
 
 
-def decode_fact_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, object]:
-    """The inverse of `encode_fact_body`.
+def decode_gossip_record_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, object]:
+    """The inverse of `encode_gossip_record_body`.
 
     Raises:
         CodecError: not a JSON object, or too large.

@@ -1,4 +1,4 @@
-"""Prints the preview of a membership change, and the status of a move (rebalancing)."""
+"""Prints the preview of a membership change, and the status of a rebalance (rebalancing)."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -30,7 +30,7 @@ def print_plan_preview(preview: PlanPreview, commit: str) -> None:
     _print(headline, preview.nodes, [*notes, ("to commit", commit)])
 
 
-def print_move_status(status: MoveStatus) -> None:
+def print_rebalance_status(status: MoveStatus) -> None:
     """Print the progress of rebalancing, and any problems that need an operator."""
     notes = [
         ("waiting", f"for {wait.node}{held_up if wait.partitions else ''}: it {wait.reason}")
@@ -69,10 +69,10 @@ def print_move_status(status: MoveStatus) -> None:
         more = " ..." if len(shared) > _PARTITIONS_SHOWN_MAX else ""
         notes.append(("risk", f"{len(shared)} partitions lack a replica in a zone: {shown}{more}"))
     notes += [("note", note) for note in status.notes]
-    _print(f"epoch {status.epoch}   {move_progress_line(status)}", status.nodes, notes)
+    _print(f"epoch {status.epoch}   {rebalance_progress_line(status)}", status.nodes, notes)
 
 
-def move_progress_line(status: MoveStatus) -> str:
+def rebalance_progress_line(status: MoveStatus) -> str:
     """The progress of rebalancing, in one line."""
     if not status.moves:
         return "an n_val change is pending" if status.resize_due else "no rebalance in progress"

@@ -3,13 +3,13 @@
 import contextlib
 
 from dynamo.core.cluster import preference_list
-from dynamo.core.cluster.facts import PLACEMENT
+from dynamo.core.cluster.gossip_records import PLACEMENT
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.quorums.replica_failures import ReplicaFailure
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.paxos import AcceptorState
+from dynamo.core.rebalancing.rebalance_progress import ClusterRebalanceProgress
 from dynamo.errors import StaleEpoch, UnknownEpoch
-from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gossip_record_store import GossipRecordStore
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.placement import voter
 from dynamo.node.placement.decommissioner import Decommissioner
@@ -51,7 +51,7 @@ def reads_ask_only_the_old_set():
 
 def the_switch_does_not_wait():
     return replaced(
-        ClusterMoveProgress, "incomplete_replicas", lambda _: lambda survey, partition: []
+        ClusterRebalanceProgress, "incomplete_replicas", lambda _: lambda survey, partition: []
     )
 
 
@@ -63,16 +63,16 @@ def only_one_old_replica_is_compared():
 
 def the_stage_is_not_on_disk():
     def wrong(right):
-        def commit(memory, fact, on_commit):
-            if fact.name[:1] != PLACEMENT or decode_placement(fact).epoch == 1:
-                return right(memory, fact, on_commit)
+        def commit(memory, record, on_commit):
+            if record.name[:1] != PLACEMENT or decode_placement(record).epoch == 1:
+                return right(memory, record, on_commit)
             for stored in memory.on_stored:
-                stored(fact)
+                stored(record)
             return on_commit(None)
 
         return commit
 
-    return replaced(FactStore, "_commit", wrong)
+    return replaced(GossipRecordStore, "_commit", wrong)
 
 
 def a_refused_write_keeps_its_answers():

@@ -14,14 +14,14 @@ from typing import Final
 
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.next_placement import next_automatic_placement
+from dynamo.core.rebalancing.rebalance_progress import ClusterRebalanceProgress
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.placement.planner import PlacementComputeRunner
-from dynamo.node.placement.progress_poller import MoveProgressPoller
+from dynamo.node.placement.progress_poller import RebalanceProgressPoller
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.tasks import wait_for_event
 
@@ -46,13 +46,13 @@ QUIET_S: Final = 1.0
 """Joining nodes are admitted together, once no new node has appeared for this long."""
 
 SWITCH_S: Final = 10.0
-"""While a move is only partly copied, finished partitions change replicas at most this often."""
+"""While other partitions are being copied, finished ones change replicas at most this often."""
 
 JOINER_AWAY_S_MAX: Final = 600.0
 """If a joining node is down for longer and serves no partition yet, the moves to it are aborted."""
 
 
-class MoveDriver(Part):
+class RebalanceDriver(Part):
     """Proposes the next placement when one is due and it is this node's turn.
 
     Attributes:
@@ -63,7 +63,7 @@ class MoveDriver(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        progress_poller: MoveProgressPoller,
+        progress_poller: RebalanceProgressPoller,
         proposer: Proposer,
         planner: PlacementComputeRunner,
     ) -> None:
@@ -81,7 +81,7 @@ class MoveDriver(Part):
         self._is_driving = False
         self._wakeup = asyncio.Event()
         view.on_placement.append(self._on_placement)
-        view.on_change.append(lambda _fact: self._wakeup.set())
+        view.on_change.append(lambda _gossip_record: self._wakeup.set())
         view.on_return.append(self._wakeup.set)
 
     def jobs(self) -> Mapping[str, Job]:
@@ -113,7 +113,7 @@ class MoveDriver(Part):
             return False
         return self._is_driving or idle_s >= first.index(self._view.me) * 2 * IDLE_S
 
-    async def _propose_due_placement(self, survey: ClusterMoveProgress) -> bool:
+    async def _propose_due_placement(self, survey: ClusterRebalanceProgress) -> bool:
         """Propose the placement that the nodes' progress calls for.
 
         Returns whether to poll again soon.
@@ -146,7 +146,7 @@ class MoveDriver(Part):
                 self.obstacle = f"cannot reach agreement on the next placement: {error}"
         return True
 
-    def _overdue_joiners(self, survey: ClusterMoveProgress, now_s: float) -> list[NodeId]:
+    def _overdue_joiners(self, survey: ClusterRebalanceProgress, now_s: float) -> list[NodeId]:
         self._joiners_seen_s = {
             node: now_s
             if node in survey.progress_by_node
@@ -156,12 +156,12 @@ class MoveDriver(Part):
         return [n for n, at_s in self._joiners_seen_s.items() if now_s - at_s > JOINER_AWAY_S_MAX]
 
 
-def _is_under_way(survey: ClusterMoveProgress) -> bool:
+def _is_under_way(survey: ClusterRebalanceProgress) -> bool:
     placement = survey.placement
     return (
         bool(placement.targets)
         or not survey.has_gossip_converged
-        or any(seat.state is PlacementRole.LEAVES for seat in placement.members.values())
+        or any(member.state is PlacementRole.LEAVES for member in placement.members.values())
         or any(
             not progress.seat.voter or progress.epoch != placement.epoch
             for progress in survey.progress_by_node.values()

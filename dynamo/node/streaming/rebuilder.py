@@ -1,4 +1,4 @@
-"""Rebuilds a lost disk (`membership/refill.py`) by copying each partition from its replicas."""
+"""Rebuilds a lost disk (`membership/rebuild.py`) by copying each partition from its replicas."""
 
 import asyncio
 import logging
@@ -15,7 +15,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
-from dynamo.node.streaming.copy_rate import RefillMeter
+from dynamo.node.streaming.copy_rate import RebuildMeter
 from dynamo.node.streaming.partition_copier import CopyCursor, PartitionCopier
 from dynamo.node.streaming.pipeline import ConcurrentSteps
 
@@ -25,12 +25,12 @@ RETRY_S: Final = 0.5
 
 
 @dataclass(slots=True)
-class _PartitionRefill:
-    """The progress of one partition's refill.
+class _PartitionRebuild:
+    """The progress of one partition's rebuild.
 
     Attributes:
         stage: the cluster's id, and the epoch of the partition's last change of replicas. The
-            refill starts over only if this changes.
+            rebuild starts over only if this changes.
         cursors: the progress of each source from which copying has started.
         copied: the sources that were copied completely.
         keys: the number of keys fetched.
@@ -42,8 +42,8 @@ class _PartitionRefill:
     keys: int = 0
 
 
-class Refiller(Part):
-    """Copies data back after a lost disk, from each node that `RefillTracker` lists."""
+class Rebuilder(Part):
+    """Copies data back after a lost disk, from each node that `RebuildTracker` lists."""
 
     def __init__(
         self,
@@ -51,15 +51,15 @@ class Refiller(Part):
         view: ClusterView,
         stores: Stores,
         copier: PartitionCopier,
-        meter: RefillMeter,
+        meter: RebuildMeter,
     ) -> None:
         self._view = view
-        self._refill = stores.refill
+        self._rebuild = stores.rebuild
         self._catch_up_tracker = stores.catch_up_tracker
         self._copier = copier
         self._meter = meter
         self._counters = ctx.counters
-        self._partitions: dict[int, _PartitionRefill] = {}
+        self._partitions: dict[int, _PartitionRebuild] = {}
 
     def jobs(self) -> Mapping[str, Job]:
         return {"refill": self.copy_from_sources}
@@ -79,7 +79,7 @@ class Refiller(Part):
         ]
 
     def note_partial_progress(self) -> None:
-        """Count a received part of a large collection or reply as progress of a running refill."""
+        """Count a received part of a large collection or reply as progress of a running rebuild."""
         if self._partitions:
             self._catch_up_tracker.note_bulk_page()
             self._meter.record_page()
@@ -99,12 +99,12 @@ class Refiller(Part):
 
     async def copy_from_sources(self) -> None:
         """Try once to copy each partition from each source that is not finished yet."""
-        left = await self._refill.wait_for_sources()
+        left = await self._rebuild.wait_for_sources()
         await self._copier.pipeline.wait_for_round_trips(self._view.reachable.intersection(left))
         ring = self._view.ring
         sources = defaultdict[int, list[NodeId]](list)
         for source in left:
-            for partition in self._refill.partitions_to_copy_from(source):
+            for partition in self._rebuild.partitions_to_copy_from(source):
                 sources[partition].append(source)
         if not self._partitions:
             self._meter.reset()
@@ -120,16 +120,16 @@ class Refiller(Part):
         }
         for source in left:
             if source not in unheard and ring is self._view.ring:
-                self._refill.record_source_done(source)
-        if self._refill.has_all_data:
+                self._rebuild.record_source_done(source)
+        if self._rebuild.has_all_data:
             self._partitions.clear()
             self._meter.reset()
         await asyncio.sleep(RETRY_S)
 
-    def _progress_of(self, partition: int) -> _PartitionRefill:
+    def _progress_of(self, partition: int) -> _PartitionRebuild:
         stage = self._view.placement.born_ms, self._view.ring.last_change_epoch(partition)
         known = self._partitions.get(partition)
-        return known if known and known.stage == stage else _PartitionRefill(stage)
+        return known if known and known.stage == stage else _PartitionRebuild(stage)
 
     async def _copy_from_each(self, partition: int, sources: Sequence[NodeId]) -> None:
         # Nearly all data comes from the first source, so rotate the order to spread the load.

@@ -50,7 +50,7 @@ class SpreadStage(enum.IntEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MoveProgress:
+class RebalanceProgress:
     """One node's report on its part in moving partitions.
 
     Attributes:
@@ -95,7 +95,7 @@ class MoveProgress:
     disk_space: DiskSpace | None = None
 
 
-def encode_progress(progress: MoveProgress) -> bytes:
+def encode_progress(progress: RebalanceProgress) -> bytes:
     """Encode a node's progress as msgpack."""
     told = {field.name: getattr(progress, field.name) for field in fields(progress)}
     told |= {"seat": progress.seat.msgpack_fields(), "failing": sorted(progress.failing)}
@@ -107,19 +107,19 @@ def encode_progress(progress: MoveProgress) -> bytes:
     return msgspec.msgpack.encode(told)
 
 
-def decode_progress(data: bytes) -> MoveProgress:
+def decode_progress(data: bytes) -> RebalanceProgress:
     """The inverse of `encode_progress`.
 
     Raises:
         CodecError: malformed.
     """
     try:
-        return msgspec.msgpack.decode(data, type=MoveProgress)
+        return msgspec.msgpack.decode(data, type=RebalanceProgress)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
         raise CodecError(f"invalid rebalance progress record: {error}") from error
 
 
-def estimate_replica_bytes(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
+def estimate_replica_bytes(placement: Placement, told: Mapping[NodeId, RebalanceProgress]) -> int:
     """Estimate the size of one partition replica.
 
     This takes the median over the nodes, since some may hold leftover data or have lost a disk.
@@ -128,7 +128,7 @@ def estimate_replica_bytes(placement: Placement, told: Mapping[NodeId, MoveProgr
     return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
 
 
-def median_copy_bytes_per_s(told: Mapping[NodeId, MoveProgress]) -> int:
+def median_copy_bytes_per_s(told: Mapping[NodeId, RebalanceProgress]) -> int:
     """The median copy rate of the nodes that have measured theirs; 0 if none has."""
     return median_low(
         list(filter(None, (progress.copy_bytes_per_s for progress in told.values()))) or [0]
@@ -149,8 +149,8 @@ def copy_sources_of(placement: Placement, partition: int) -> list[NodeId]:
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterMoveProgress:
-    """The move progress that all reachable nodes have reported, with the current placement.
+class ClusterRebalanceProgress:
+    """The rebalance progress that all reachable nodes have reported, with the current placement.
 
     Attributes:
         placement: the current placement.
@@ -159,7 +159,7 @@ class ClusterMoveProgress:
     """
 
     placement: Placement
-    progress_by_node: Mapping[NodeId, MoveProgress]
+    progress_by_node: Mapping[NodeId, RebalanceProgress]
     removed: Set[NodeId] = frozenset()
 
     @property
@@ -167,21 +167,21 @@ class ClusterMoveProgress:
         """The members' placement entries, updated from their progress reports."""
         placement = self.placement
         members = {}
-        for node, seat in placement.members.items():
-            if seat.state is PlacementRole.GONE and node not in placement.replica_nodes:
+        for node, member in placement.members.items():
+            if member.state is PlacementRole.GONE and node not in placement.replica_nodes:
                 continue
             progress = self.progress_by_node.get(node)
             if node in self.removed or (
                 progress and progress.is_empty and progress.epoch == placement.epoch
             ):
-                members[node] = seat._replace(state=PlacementRole.GONE)
+                members[node] = member._replace(state=PlacementRole.GONE)
             elif progress and progress.seat.voter and progress.epoch == placement.epoch:
                 # Record a node's new disk id only if the node is at the current epoch. Only then
                 # has it seen that the placement lists its old disk.
                 reported = progress.seat
-                members[node] = seat._replace(voter=reported.voter, machine=reported.machine)
+                members[node] = member._replace(voter=reported.voter, machine=reported.machine)
             else:
-                members[node] = seat
+                members[node] = member
         return members
 
     @property
@@ -197,7 +197,7 @@ class ClusterMoveProgress:
     def admissible_nodes(self) -> dict[NodeId, PlacementMember]:
         """The new nodes that can be admitted without an operator's command."""
         too_small = self.nodes_lacking_space
-        return {node: seat for node, seat in self._applicants.items() if node not in too_small}
+        return {node: member for node, member in self._applicants.items() if node not in too_small}
 
     @property
     def disks(self) -> dict[NodeId, tuple[str, DiskSpace]]:
@@ -213,16 +213,16 @@ class ClusterMoveProgress:
         """The new nodes that lack the free space to be admitted."""
         found: dict[NodeId, SpaceShortage] = {}
         applicants = {
-            node: seat for node, seat in self._applicants.items() if seat.takes_partitions
+            node: member for node, member in self._applicants.items() if member.takes_partitions
         }
-        staying = {n: seat for n, seat in self.members.items() if seat.takes_partitions}
+        staying = {n: member for n, member in self.members.items() if member.takes_partitions}
         while applicants:  # rejecting one applicant enlarges the loads of the others
             loads = _fair_copies(self.placement, staying | applicants)
             short = self._space_shortages(applicants.keys(), loads)
             if not short:
                 break
             found |= short
-            applicants = {node: seat for node, seat in applicants.items() if node not in found}
+            applicants = {node: member for node, member in applicants.items() if node not in found}
         return found
 
     def _space_shortages(
@@ -252,7 +252,9 @@ class ClusterMoveProgress:
     @property
     def _applicants(self) -> dict[NodeId, PlacementMember]:
         return {
-            n: seat for n, seat in self.non_members.items() if seat.state is PlacementRole.STAYS
+            n: member
+            for n, member in self.non_members.items()
+            if member.state is PlacementRole.STAYS
         }
 
     @property
@@ -296,14 +298,14 @@ class ClusterMoveProgress:
 
 
 def _fair_copies(
-    placement: Placement, seats: Mapping[NodeId, PlacementMember]
+    placement: Placement, members: Mapping[NodeId, PlacementMember]
 ) -> dict[NodeId, float]:
     """Estimate how many partitions each node would hold, much faster than `assign_partitions`."""
-    sites = failure_domains_of(seats)
+    sites = failure_domains_of(members)
     loads = fair_loads(
-        [seats[node].weight for node in sites],
+        [members[node].weight for node in sites],
         list(sites.values()),
         len(placement.replicas),
-        min(placement.n_max, len(seats)),
+        min(placement.n_max, len(members)),
     )
     return dict(zip(sites, loads, strict=True))

@@ -1,7 +1,7 @@
-"""A hash tree over the gossiped facts, so that two nodes can find a difference without listing all.
+"""A hash tree over the gossip records, so that two nodes can find a difference without listing all.
 
-A checksum of its name assigns each fact to a leaf. A *group* is any node of the tree, and its hash
-is the XOR of the digests of the facts below it. Groups are numbered as in a heap.
+A checksum of its name assigns each record to a leaf. A *group* is any node of the tree, and its
+hash is the XOR of the digests of the records below it. Groups are numbered as in a heap.
 """
 
 from collections import defaultdict
@@ -30,8 +30,8 @@ def _leaf_of(name: bytes) -> int:
     return _FIRST_LEAF + crc32(name) % _LEAVES
 
 
-class FactGroups:
-    """The names and the hash of the facts in each group."""
+class GossipRecordGroups:
+    """The names and the hash of the gossip records in each group."""
 
     def __init__(self) -> None:
         self._leaves: defaultdict[int, dict[bytes, bytes]] = defaultdict(dict)
@@ -40,14 +40,14 @@ class FactGroups:
         self._counts: defaultdict[int, int] = defaultdict(int)
 
     def put(self, names: list[bytes], digests: list[bytes]) -> None:
-        """Record the digests of new or changed facts."""
+        """Record the digests of new or changed gossip records."""
         leaves = list(map(_leaf_of, names))
         for leaf, name, digest in zip(leaves, names, digests, strict=True):
             self._leaves[leaf][name] = digest
         self._changed_leaves.update(leaves)
 
     def digest_of(self, name: bytes) -> bytes:
-        """The digest of a known fact."""
+        """The digest of a known gossip record."""
         return self._leaves[_leaf_of(name)][name]
 
     def hash_of(self, group: int) -> int:
@@ -65,12 +65,12 @@ class FactGroups:
         return [child for child, own, theirs in rows if own != theirs]
 
     def should_split(self, group: int) -> bool:
-        """Whether comparing the subgroups is cheaper than listing the group's facts."""
+        """Whether comparing the subgroups is cheaper than listing the group's gossip records."""
         self._propagate_changes()
         return group < _FIRST_LEAF and self._counts[group] > _LISTED_MAX
 
     def names_in(self, group: int) -> Iterator[bytes]:
-        """The names of a group's facts."""
+        """The names of a group's gossip records."""
         self._propagate_changes()
         yield from self._leaves.get(group, ())
         for child in filter(self._counts.get, children_of(group)):

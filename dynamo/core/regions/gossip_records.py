@@ -1,4 +1,4 @@
-"""Gossiped facts about regions: the region config, rollback counters, fences and inner actors.
+"""Gossip records about regions: the region config, rollback counters, fences and inner actors.
 
 A region raises its *rollback counter* while it garbage-collects dead keys, and the other regions
 remember the counter. A region whose disks show a lower counter has been rolled back, as to a backup
@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core.buckets.property_settings import LEVEL_14_SLOTS_PREFIX
-from dynamo.core.cluster.facts import REGIONS, Fact, newer_fact
+from dynamo.core.cluster.gossip_records import REGIONS, GossipRecord, newer_gossip_record
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Actor, NodeId
@@ -62,9 +62,11 @@ class RollbackCounters(msgspec.Struct, frozen=True):
     own: int = 0
     stored: dict[RegionId, int] = {}
 
-    def to_fact(self) -> Fact:
+    def to_gossip_record(self) -> GossipRecord:
         """The rollback counters for gossip."""
-        return Fact(ROLLBACK_COUNTERS, b"", msgspec.msgpack.encode(self, order="deterministic"))
+        return GossipRecord(
+            ROLLBACK_COUNTERS, b"", msgspec.msgpack.encode(self, order="deterministic")
+        )
 
 
 class NodePauseActors(msgspec.Struct, frozen=True):
@@ -90,9 +92,11 @@ class NodePauseActors(msgspec.Struct, frozen=True):
         kept = [entry for entry in self.actors if set(entry[1]) & set(seals)]
         return NodePauseActors(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
 
-    def to_fact(self, node: NodeId) -> Fact:
+    def to_gossip_record(self, node: NodeId) -> GossipRecord:
         """The actors for gossip."""
-        return Fact(INNER + node.encode(), self.version.to_bytes(8), msgspec.msgpack.encode(self))
+        return GossipRecord(
+            INNER + node.encode(), self.version.to_bytes(8), msgspec.msgpack.encode(self)
+        )
 
 
 def are_actors_from_region_pause(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
@@ -108,8 +112,8 @@ def are_actors_from_region_pause(actors: Iterable[Actor], inner: Iterable[bytes]
     )
 
 
-def join_region_facts(first: Fact, second: Fact) -> Fact:
-    """Merge two versions of one gossiped fact about regions.
+def join_region_gossip_records(first: GossipRecord, second: GossipRecord) -> GossipRecord:
+    """Merge two versions of one gossip record about regions.
 
     Raises:
         CodecError: one is malformed.
@@ -118,17 +122,17 @@ def join_region_facts(first: Fact, second: Fact) -> Fact:
         return join_configs(
             decode_region_record(first.body, RegionConfig),
             decode_region_record(second.body, RegionConfig),
-        ).to_fact()
+        ).to_gossip_record()
     if first.name == ROLLBACK_COUNTERS:
         ours = decode_region_record(first.body, RollbackCounters)
         theirs = decode_region_record(second.body, RollbackCounters)
         return RollbackCounters(
             max(ours.own, theirs.own), merge_mappings(ours.stored, theirs.stored, max)
-        ).to_fact()
-    return newer_fact(first, second)
+        ).to_gossip_record()
+    return newer_gossip_record(first, second)
 
 
-class RegionFacts:
+class RegionGossipRecords:
     """A node's gossiped state about regions, and the checks of client requests against it.
 
     Its methods take keys in their encoded form.
@@ -158,23 +162,23 @@ class RegionFacts:
         """For each node, the actors (writer ids) that it created while a region was paused."""
         return self._inner
 
-    def apply(self, fact: Fact) -> None:
-        """Apply a gossiped fact about regions, already merged with its known version.
+    def apply(self, gossip_record: GossipRecord) -> None:
+        """Apply a gossip record about regions, already merged with its known version.
 
         Raises:
             CodecError: it is malformed.
         """
-        if fact.name == NAME:
-            self.region_config = decode_region_record(fact.body, RegionConfig)
-        elif fact.name == ROLLBACK_COUNTERS:
-            self.rollback_counters = decode_region_record(fact.body, RollbackCounters)
-        elif fact.name.startswith(INNER):
-            node = fact.name.removeprefix(INNER).decode(errors="replace")
-            self._inner[node] = decode_region_record(fact.body, NodePauseActors)
-        elif fact.name.startswith(CHANNELS):
-            self.channels.apply(fact)
-        elif fact.name.startswith(FENCE):
-            self.fences.apply(fact)
+        if gossip_record.name == NAME:
+            self.region_config = decode_region_record(gossip_record.body, RegionConfig)
+        elif gossip_record.name == ROLLBACK_COUNTERS:
+            self.rollback_counters = decode_region_record(gossip_record.body, RollbackCounters)
+        elif gossip_record.name.startswith(INNER):
+            node = gossip_record.name.removeprefix(INNER).decode(errors="replace")
+            self._inner[node] = decode_region_record(gossip_record.body, NodePauseActors)
+        elif gossip_record.name.startswith(CHANNELS):
+            self.channels.apply(gossip_record)
+        elif gossip_record.name.startswith(FENCE):
+            self.fences.apply(gossip_record)
         self.fenced = self.fences.reasons_by_prefix(self.region_config, self._answering_regions)
 
     def record_ping(self, region: RegionId, *, answers: bool) -> None:

@@ -1,10 +1,10 @@
-"""Excludes a node that lost its disk from read quorums until it is rebuilt (*refilled*).
+"""Excludes a node that lost its disk from read quorums until it is rebuilt (*rebuilt*).
 
 Such a node does not know what it held. If it and one other node acknowledged a write, a read from
 it and a third node could miss the write, even though R + W > N. Its replies therefore do not count
 until it has copied its missing data from every node with which it may share keys
-(`streaming/refiller.py`). The list of remaining nodes is stored on disk, because a restart does not
-recover any data.
+(`streaming/rebuilder.py`). The list of remaining nodes is stored on disk, because a restart does
+not recover any data.
 
 A node detects the loss when gossip delivers a newer version of its member record than the one on
 its disk, or when the placement lists it with a different disk id.
@@ -37,7 +37,7 @@ Nodes that used to be replicas may still have the data.
 """
 
 
-class RefillTracker:
+class RebuildTracker:
     """Tracks the nodes that this one must still copy from (*sources*) after it lost its disk."""
 
     def __init__(
@@ -115,7 +115,7 @@ class RefillTracker:
         self.begin_after_disk_loss()
 
     def on_joined(self) -> None:
-        """List the nodes that a pending refill must copy from, once this node knows its peers.
+        """List the nodes that a pending rebuild must copy from, once this node knows its peers.
 
         Raises:
             Overloaded: too many writes wait for the disk.
@@ -127,7 +127,7 @@ class RefillTracker:
             self._save()
 
     async def wait_for_sources(self) -> list[NodeId]:
-        """Wait until a refill has begun, and return the nodes that it must still copy from."""
+        """Wait until a rebuild has begun, and return the nodes that it must still copy from."""
         await self._listed.wait()
         if not self._sources_left:
             self._listed.clear()

@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from dynamo.commands.moves_printing import print_move_status
-from dynamo.commands.up_moves import PROGRESS_S, MoveReporter
+from dynamo.commands.rebalance_printing import print_rebalance_status
+from dynamo.commands.up_rebalancing import PROGRESS_S, RebalanceReporter
 from dynamo.core.rebalancing.report import Majority, Move, MoveBlocker, MoveStatus, NodeShare
 
 
@@ -38,7 +38,7 @@ AFTER = report(n1=(128, 128), n2=(128, 128))
 
 
 def test_rebalance_is_reported_from_start_to_end():
-    lines = MoveReporter()
+    lines = RebalanceReporter()
     assert lines.take_new_progress_lines(BEFORE, 0) == []
     assert "128 of 256" in lines.take_new_progress_lines(DURING, 0)[0]
     further = replace(
@@ -57,7 +57,7 @@ def test_rebalance_is_reported_from_start_to_end():
 
 
 def test_rebalance_between_polls_is_reported_as_finished():
-    lines = MoveReporter()
+    lines = RebalanceReporter()
     lines.take_new_progress_lines(BEFORE, 0)
     assert len(lines.take_new_progress_lines(AFTER, 1)) == 1
 
@@ -65,5 +65,5 @@ def test_rebalance_between_polls_is_reported_as_finished():
 def test_status_reports_unresponsive_node_that_may_block_leave(capsys):
     leaver = replace(share("n1", 0, 0), state="leaving")
     silent = replace(share("n2", 256, 256), bytes_now=None)
-    print_move_status(replace(AFTER, nodes=[leaver, silent]))
+    print_rebalance_status(replace(AFTER, nodes=[leaver, silent]))
     assert "n2" in capsys.readouterr().out.strip().splitlines()[-1]

@@ -43,16 +43,16 @@ def overloaded(monkeypatch):
     monkeypatch.setattr(pacing, "RATE_MAX", pacing.RATE_MIN)
 
 
-async def refill_begun(world):
+async def rebuild_begun(world):
     world.crash("n3")
     world.wipe("n3")
     await world.start("n3")
     await until(lambda: held_by(world, "n3"), within_s=30, every_s=0.01)
 
 
-async def refill_s(world):
+async def rebuild_s(world):
     began_s = world.loop.time()
-    await until(lambda: world.node("n3").stores.refill.has_all_data, within_s=200, every_s=0.1)
+    await until(lambda: world.node("n3").stores.rebuild.has_all_data, within_s=200, every_s=0.1)
     return world.loop.time() - began_s
 
 
@@ -62,8 +62,8 @@ def test_rebuild_meets_minimum_rate_and_copies_each_key_about_once(rate):
     async def scenario(world):
         await world.start_all()
         await hold(world, world.names, KEYS, LARGE)
-        await refill_begun(world)
-        assert 0.95 * rate < ALL_BYTES / await refill_s(world) < rate + RATE / 4
+        await rebuild_begun(world)
+        assert 0.95 * rate < ALL_BYTES / await rebuild_s(world) < rate + RATE / 4
         assert not convergence_problems(world, KEYS)
         counted = world.sum_counters()
         assert counted["exchange_keys_pulled"] + counted["exchange_keys_pushed"] < 1.1 * len(KEYS)
@@ -78,8 +78,8 @@ def test_rebuild_meets_minimum_rate_on_busy_nodes_with_slow_disks(monkeypatch):
     async def scenario(world):
         await world.start_all()
         await hold(world, world.names, KEYS, huge)
-        await refill_begun(world)
-        assert len(KEYS) * len(huge) / await refill_s(world) > 0.7 * rate
+        await rebuild_begun(world)
+        assert len(KEYS) * len(huge) / await rebuild_s(world) > 0.7 * rate
 
     slow = replace(options(refill_bytes_per_s_min=rate), partitions=8, commit_s=(0.15, 0.15))
     in_world(1, slow, scenario)
@@ -106,21 +106,25 @@ def test_rebalance_has_minimum_rate_only_when_replacing_dead_node(is_dead):
 def test_health_report_shows_rebuild_rate_and_remaining_time():
     async def report(world):
         health = await world.call("n1", lambda node: node.reports.health())
-        [vitals] = [one.vitals for one in health.nodes if one.node == "n3"]
-        return vitals, any("MB/s" in finding.sentence for finding in health.verdict.also)
+        [local_health] = [one.vitals for one in health.nodes if one.node == "n3"]
+        return local_health, any("MB/s" in finding.sentence for finding in health.verdict.also)
 
     async def scenario(world):
         await world.start_all()
         await hold(world, world.names, KEYS, LARGE)
-        await refill_begun(world)
+        await rebuild_begun(world)
         await asyncio.sleep(4)
-        vitals, shows_rate = await report(world)
+        local_health, shows_rate = await report(world)
         assert shows_rate
-        assert vitals.refill_bytes_per_s == pytest.approx(RATE, rel=0.3)
-        assert vitals.refill_left_s == pytest.approx(await refill_s(world), rel=0.5)
+        assert local_health.refill_bytes_per_s == pytest.approx(RATE, rel=0.3)
+        assert local_health.refill_left_s == pytest.approx(await rebuild_s(world), rel=0.5)
         await asyncio.sleep(5)
-        vitals, shows_rate = await report(world)
-        assert (vitals.refill_bytes_per_s, vitals.refill_left_s, shows_rate) == (0, None, False)
+        local_health, shows_rate = await report(world)
+        assert (local_health.refill_bytes_per_s, local_health.refill_left_s, shows_rate) == (
+            0,
+            None,
+            False,
+        )
 
     in_world(1, options(refill_bytes_per_s_min=RATE), scenario)
 
@@ -131,8 +135,8 @@ def test_rebuild_fetches_damaged_record_from_other_source():
         for first, name in enumerate(["n1", "n2"]):
             for storage_key, _ in held_by(world, name)[first::10]:
                 world.machines[name].disk.corrupt(Table.OBJECTS, storage_key, world.rng("rot"))
-        await refill_begun(world)
-        await refill_s(world)
+        await rebuild_begun(world)
+        await rebuild_s(world)
         objects = world.node("n3").stores.objects
         assert {objects.get(encode_key(key)) for key in KEYS} == {V}
         assert not objects.corrupted
@@ -150,8 +154,8 @@ def test_anti_entropy_is_suspended_while_rebuild_compares_large_partitions(monke
 
     async def scenario(world):
         await filled(world)
-        await refill_begun(world)
-        await refill_s(world)
+        await rebuild_begun(world)
+        await rebuild_s(world)
         assert not world.sum_counters()["exchange_keys_compared"]
 
     in_world(1, replace(options(refill_bytes_per_s_min=0), partitions=8), scenario)
@@ -163,8 +167,8 @@ def test_rebuild_meets_minimum_rate_if_source_lacks_some_keys():
         await world.start_all()
         await hold(world, ["n1", "n3"], KEYS, LARGE)
         await hold(world, ["n2"], [key for at, key in enumerate(KEYS) if at % 3], LARGE)
-        await refill_begun(world)
-        assert ALL_BYTES / await refill_s(world) > 5 * RATE
+        await rebuild_begun(world)
+        assert ALL_BYTES / await rebuild_s(world) > 5 * RATE
 
     in_world(1, replace(options(refill_bytes_per_s_min=10 * RATE), partitions=4), scenario)
 
@@ -178,7 +182,7 @@ def test_rebuild_does_not_fetch_flushed_keys_by_name(monkeypatch, asked):
         world.crash("n3")
         world.wipe("n3")
         await world.start("n3")
-        await refill_s(world)
+        await rebuild_s(world)
         assert not asked[ReadStates]
 
     in_world(1, options(), scenario)
@@ -187,9 +191,9 @@ def test_rebuild_does_not_fetch_flushed_keys_by_name(monkeypatch, asked):
 def test_stalled_rebuild_does_not_block_anti_entropy():
     async def scenario(world):
         await filled(world, KEYS[1:50])
-        await refill_begun(world)
+        await rebuild_begun(world)
         world.crash("n2")
-        await until(lambda: world.node("n3").stores.refill.source_count_left == 1, within_s=60)
+        await until(lambda: world.node("n3").stores.rebuild.source_count_left == 1, within_s=60)
         await hold(world, ["n1"], KEYS[:1])
         await until(lambda: len(held_by(world, "n3")) == 50, within_s=30)
 

@@ -3,7 +3,7 @@
 import math
 from collections import defaultdict
 
-from dynamo.commands.moves_printing import move_progress_line
+from dynamo.commands.rebalance_printing import rebalance_progress_line
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.report import MoveStatus
 
@@ -11,7 +11,7 @@ PROGRESS_S = 5.0
 """The least time between two lines of progress."""
 
 
-class MoveReporter:
+class RebalanceReporter:
     """Reports each rebalancing: its plan once, then its progress, then its end."""
 
     def __init__(self) -> None:
@@ -28,7 +28,7 @@ class MoveReporter:
         was_moving = self._was_moving
         self._was_moving = bool(report.moves)
         if not report.moves:
-            # A move of little data may begin and end between two reports.
+            # A rebalance of little data may begin and end between two reports.
             has_ended = was_moving or before not in (None, aim)
             return (
                 [f"rebalance complete; the data is stored on {len(aim)} nodes"] if has_ended else []
@@ -58,4 +58,4 @@ def _plan_lines(report: MoveStatus) -> list[str]:
 
 def _progress(report: MoveStatus) -> str:
     waits = [f"; {wait.partitions} partitions waiting for {wait.node}" for wait in report.waits]
-    return f"rebalancing: {move_progress_line(report)}{''.join(waits)}"
+    return f"rebalancing: {rebalance_progress_line(report)}{''.join(waits)}"
