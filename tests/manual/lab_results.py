@@ -58,7 +58,7 @@ def retake(name: str, directory: Path) -> bool:
     if done.returncode:
         return False
     if chart is None:
-        if re.search(r"(under|not in) [\d.]+ s|not known|too busy", done.stdout):
+        if re.search(r"(under|not in) [\d.]+ s|not known|too busy|usual load", done.stdout):
             return False  # the machine was too busy to time the convergence
         replace_readme_table(done.stdout)
     else:
