@@ -34,6 +34,8 @@ GROUP_SEPARATOR: Final = ":"
 
 _GROUP_ACCOUNTS: Final = ("current", "savings")
 _AUDIT_FRACTION: Final = 0.3
+_STEPS_PER_AUDIT: Final = 6
+"""A stratified load has many accounts, so its audits are expensive, and are spread evenly."""
 _AMOUNT_MAX: Final = 100
 
 
@@ -56,6 +58,7 @@ class Transfers(Workload):
         self._keys_max = keys
         self._minority = minority
         self._numbers = count(1)
+        self._steps = count(1)
         self._pairs: StratifiedSampler[tuple[str, str]] | None = None
 
     def set_placements(self, placements: Mapping[tuple[str, str], KeyPlacement]) -> None:
@@ -74,13 +77,18 @@ class Transfers(Workload):
         """The payer and the payee of every possible transfer."""
         return list(permutations(self.keys, 2))
 
+    def _is_audit_due(self, rng: Random) -> bool:
+        if self._pairs:
+            return next(self._steps) % _STEPS_PER_AUDIT == 0
+        return rng.random() < _AUDIT_FRACTION
+
     def _accounts(self, connection: Client) -> BucketClient[Any]:
         return connection.bucket(self.bucket, bucket_type=self.mode.bucket_type, codec=JSON)
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         payer, payee = rng.sample(self.keys, 2)
         target = self.target(payer, client.draw_node(rng))
-        if rng.random() < _AUDIT_FRACTION:
+        if self._is_audit_due(rng):
             await self._audit(client, client.history.invoke(client, Action.GET, target, intended_s))
             return
         if self._pairs:

@@ -79,7 +79,7 @@ _COLUMNS: Final = ("method", "side", "failed transfers", "predicted", "money")
 
 _ACCOUNTS: Final = 20
 """The total survives if one side has written last to every account, which this makes unlikely."""
-_RATE_HZ: Final = 8
+_RATE_HZ: Final = 6
 _PARTITION_S: Final = 6
 _AFTER_S: Final = 4
 
