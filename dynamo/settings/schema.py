@@ -380,7 +380,7 @@ class NodeConfig:
         siblings_max: Maximum number of siblings per key. A write that would exceed it is rejected.
         siblings_bytes_max: Maximum total size of a key's siblings, in bytes. A write that would
             exceed it is rejected. Concurrent writes can still exceed the limit, in which case nodes
-            transfer the key in pieces.
+            transfer the key in parts of this size.
         requests_in_flight_max: Maximum number of concurrent client requests. Further requests are
             rejected, unless their workload has less than its share of this number.
         queue_s_max: Target for the maximum queueing delay of a client request, in seconds. Once the

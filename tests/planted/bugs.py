@@ -374,7 +374,7 @@ def sends_large_states_whole() -> Iterator[None]:
     """A state goes in one message, also where it is larger than a message may be."""
 
     def wrong(_: Wrong) -> Wrong:
-        return lambda transfer, size_bytes: True
+        return lambda transfer, state: True
 
     with replaced(LargeStateTransfer, "fits_one_message", wrong):
         yield

@@ -178,9 +178,9 @@ class LowerLayers:
         )
         large = LargeStateTransfer(
             epochs.send,
-            partial(epochs.send, through=self._slow_link_sender.send_in_pieces),
-            message_bytes_max=state_bytes_max,
+            part_bytes_max=state_bytes_max,
             timeout_s_max=ctx.cluster.stragglers_s_max,
+            can_split_repairs=self._slow_link_sender.can_split_repairs,
         )
         self._handlers: HandlerTable = {}
         self._lost_flushes = LostFlushCheck(

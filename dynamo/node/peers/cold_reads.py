@@ -16,8 +16,8 @@ from dynamo.core.encoding.codec import latest_stored_expiry_ms
 from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Handler, IncomingCall
+from dynamo.node.peers.large_states import BYTES_PER_S_MIN
 from dynamo.node.peers.split_puts import SplitPuts, split_by_stored_size
-from dynamo.rpc.connection import BYTES_PER_S_MIN
 from dynamo.rpc.messages.base import Precondition, Reply, Request
 from dynamo.rpc.messages.chunks import StoreChunks
 from dynamo.rpc.messages.replicas import (
@@ -100,7 +100,7 @@ def _fetch_and_handle(
             return
     if type(request) is ReplicaGet and (size_bytes := fetcher.size_bytes(request.key)):
         # A large state gets a longer deadline. For its own request this node extends it here. A
-        # peer is only told the size, and extends the deadline when it asks for the state.
+        # peer is only told the size, and extends the deadline when it asks for the parts.
         if is_own:
             incoming = replace(
                 incoming, deadline_s=incoming.deadline_s + size_bytes / BYTES_PER_S_MIN

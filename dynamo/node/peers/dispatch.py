@@ -10,7 +10,7 @@ A request to a peer takes this path:
 Three more layers take part only if the request or its reply calls for them (`outgoing.py`):
 
     chunked_puts.py     supplies the chunks of a large collection (in `node/chunks/`)
-    large_states.py     extends the timeout for a large state, and sends an oversized one in pieces
+    large_states.py     sends and fetches a large state in parts
     epochs.py           sends the current placement to an outdated peer, and retries
 """
 

@@ -38,7 +38,7 @@ from dynamo.errors import (
     StaleEpoch,
     UnknownEpoch,
 )
-from dynamo.node.calls import DONE, Send
+from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gossip_record_store import GossipRecordStore
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
@@ -216,18 +216,15 @@ class EpochSynchroniser(Part):
         timeout_s: float,
         on_reply: OnReply[Any],
         lane: Lane = Lane.CLIENT,
-        through: Send | None = None,
     ) -> None:
         """Send a request. If the peer's placement is outdated, send it ours and retry.
 
         If the peer does not adopt the placement in time, `on_reply` gets `UnknownEpoch`.
-        `through` replaces `Peers.send` for this request.
         """
         call = OutgoingCall(
             node, request, timeout_s, on_reply, lane, self._clock_s(), self.follow_ups
         )
-        call.send_again = through
-        (through or self._peers.send)(node, request, timeout_s, call.receive, lane)
+        self._peers.send(node, request, timeout_s, call.receive, lane)
 
     def _update_peer(self, call: OutgoingCall, refusal: UnknownEpoch) -> None:
         """Send the placement to a peer that does not know it, and then the request again."""
@@ -251,8 +248,7 @@ class EpochSynchroniser(Part):
         node = call.node
         remaining_s = call.sent_s + call.timeout_s - self._clock_s()
         if error is None and remaining_s > 0:
-            send = call.send_again or self._peers.send
-            send(node, call.request, remaining_s, call.receive, call.lane)
+            self._peers.send(node, call.request, remaining_s, call.receive, call.lane)
         else:
             call.receive(node, error or UnknownEpoch(f"{node} received the placement too late"))
 

@@ -12,7 +12,6 @@ from msgspec import Struct
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Reply
@@ -28,11 +27,7 @@ FollowUps = dict[type, Callable[["OutgoingCall", Any], None]]
 
 
 class OutgoingCall(Struct):
-    """The arguments of a `Send`, which a follow-up needs in order to continue the call.
-
-    Attributes:
-        send_again: replaces `Peers.send` if the request has to be repeated.
-    """
+    """The arguments of a `Send`, which a follow-up needs in order to continue the call."""
 
     node: NodeId
     request: Any
@@ -43,7 +38,6 @@ class OutgoingCall(Struct):
     follow_ups: FollowUps
     supplies_chunks: bool = False
     placement_sends_left: int = PLACEMENT_SENDS_MAX
-    send_again: Send | None = None
 
     def receive(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Pass a reply to its follow-up, or else to `on_reply`."""

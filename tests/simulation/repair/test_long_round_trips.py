@@ -135,17 +135,13 @@ def test_rebuild_over_a_long_fast_link_fetches_few_oversized_values_at_once(monk
     fetch = LargeStateTransfer._fetch
     counts = [0]
 
-    def counted(transfer, call, size):
-        on_reply = call.on_reply
-
+    def counted(transfer, send_part, request, reads, on_reply, *parts):
         def on_fetched(*outcome):
             counts.append(counts[-1] - 1)
             on_reply(*outcome)
 
-        if on_reply.accepts_size(size.size_bytes):
-            counts.append(counts[-1] + 1)
-            call.on_reply = on_fetched
-        fetch(transfer, call, size)
+        counts.append(counts[-1] + 1)
+        fetch(transfer, send_part, request, reads, on_fetched, *parts)
 
     monkeypatch.setattr(LargeStateTransfer, "_fetch", counted)
     run_repair("rebuild", 16, 1_100_000, bytes_per_s=10**9)

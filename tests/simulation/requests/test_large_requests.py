@@ -12,7 +12,7 @@ from dynamo.api.memory import budget
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import encode_key
 from dynamo.core.values import Value
-from dynamo.node.peers import large_states
+from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.requests.key_request import KeyRequest
 from dynamo.node.requests.reads.quorum_read import QuorumRead
 from dynamo.node.requests.scope import RequestScope
@@ -115,7 +115,7 @@ def test_first_request_after_restart_waits_before_fetching_value(monkeypatch, st
         lease = memory.work.charge("other", 2**30)
         fetches = []
         with monkeypatch.context() as patch:
-            patch.setattr(large_states, "ReplicaGetPart", lambda *fields: fetches.append(fields))
+            patch.setattr(LargeStateTransfer, "_fetch", lambda *call: fetches.append(call))
             request = asyncio.create_task(step(world, at, KEYS[0]))
             await asyncio.sleep(15)  # longer than a state may be held
         assert (memory.waiting_count, fetches) == (1, [])

@@ -2,21 +2,16 @@
 
 import asyncio
 from dataclasses import replace
-from functools import partial
 
 import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions
-from dynamo.core.encoding.codec import encode_siblings
-from dynamo.core.ids import encode_key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
-from dynamo.node.calls import DONE, call
 from dynamo.node.requests.scope import RequestScope
-from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 from tests.simulation.support.asking import get, key_of
 from tests.simulation.support.copies import copies_by_node, hints, primaries
 from tests.simulation.support.scenario import in_world
@@ -90,29 +85,6 @@ def test_siblings_larger_than_a_message_reach_every_replica_and_every_reader(out
         assert not hints(world, KEY)
         for name in world.names:
             assert names(await get(world, name, KEY, R3)) == sorted(writers)
-
-    in_world(1, OPTIONS, scenario)
-
-
-def test_quorum_is_met_if_its_oversized_states_together_exceed_the_staging_area(monkeypatch):
-    monkeypatch.setattr("dynamo.node.transfers.staging.STAGED_BYTES_MAX", 150_000)
-    monkeypatch.setattr("dynamo.node.transfers.staging.SMALL_BYTES_MAX", 0)
-
-    async def scenario(world):
-        await world.start_all()
-        homes = primaries(world.node("n1"), KEY)
-        elsewhere = next(name for name in world.names if name not in homes)
-        await write_at_once(world, homes)
-        await asyncio.sleep(10)
-        state = encode_siblings(await get(world, elsewhere, KEY, R3))
-
-        async def ask_all(request, node):
-            return await asyncio.gather(*(call(node.senders.send, at, request, 2) for at in homes))
-
-        write = ReplicaPut(encode_key(KEY), state, "")
-        assert await world.call(elsewhere, partial(ask_all, write)) == [DONE] * 3
-        read = ReplicaGet(encode_key(KEY), "", version_only=False)
-        assert await world.call(elsewhere, partial(ask_all, read)) == [CopyReply(state)] * 3
 
     in_world(1, OPTIONS, scenario)
 

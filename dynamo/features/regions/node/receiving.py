@@ -78,7 +78,7 @@ def store_states_from_region(
     for node, those in positions.items():
         keys = [page.keys[at] for at in those]
         states = [page.states[at] for at in those]
-        # a single state may be large, and only `ReplicaPut` can be sent in pieces
+        # a single state may be large, and only `ReplicaPut` can be split into parts
         if len(those) == 1:
             services.send(
                 node, ReplicaPut(keys[0], states[0], "", epoch), timeout_s, storing.on_reply

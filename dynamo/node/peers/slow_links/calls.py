@@ -294,13 +294,7 @@ class SlowLinkCall:
 
     @contextmanager
     def _staging(self, size_bytes: int) -> Iterator[StagedTransfer]:
-        ctx = self._ctx
-        if not self._is_background and size_bytes > ctx.config.siblings_bytes_max:
-            # A quorum needs an oversized state at several replicas at once, which the staging area
-            # could refuse every time. The call's deadline and the link's limits still apply.
-            yield StagedTransfer(size_bytes, self._timeout_s, ctx.clock_s())
-            return
-        staging = ctx.slow_links.staging
+        staging = self._ctx.slow_links.staging
         try:
             staged = staging.reserve(self._transfer_id, size_bytes)
         except Overloaded as error:

@@ -74,6 +74,10 @@ class SlowLinkSender:
         self.suspect_link(node)
         self._links.by_peer[node].is_crowded = True
 
+    def can_split_repairs(self, node: NodeId) -> bool:
+        """Whether a repair of any size that is sent to this peer now travels in pieces."""
+        return self._links.link_to(node) is not None
+
     def send(
         self,
         node: NodeId,
@@ -86,20 +90,13 @@ class SlowLinkSender:
         link = self._links.link_to(node)
         if link is None or timeout_s <= 0 or self._is_sent_as_usual(link, request, lane):
             self._send_whole(node, request, timeout_s, on_reply)
-        else:
-            self._begin(link, request, timeout_s, on_reply, lane)
-
-    def send_in_pieces(
-        self,
-        node: NodeId,
-        request: Request[Any],
-        timeout_s: float,
-        on_reply: OnReply[Any],
-        lane: Lane = Lane.CLIENT,
-    ) -> None:
-        """Like `Peers.send`, for a request or reply that exceeds a message, on any link."""
-        self.suspect_link(node)
-        self._begin(self._links.by_peer[node], request, timeout_s, on_reply, lane)
+            return
+        transfer_id = next(self._transfer_ids)
+        call = SlowLinkCall(self._ctx, link, request, timeout_s, transfer_id, lane)
+        try:
+            self._begin(link, call, on_reply)
+        except Overloaded as error:
+            self._ctx.loop.call_soon(on_reply, node, error.with_traceback(None))
 
     def _is_sent_as_usual(self, link: MeasuredLink, request: Request[Any], lane: Lane) -> bool:
         for_repair = lane is Lane.BACKGROUND
@@ -109,23 +106,11 @@ class SlowLinkSender:
         bytes_max = UNQUEUED_BYTES_MAX if for_repair else link.whole_bytes_max(is_repair=False)
         return not may_have_large_reply(request) and payload_bytes(request) <= bytes_max
 
-    def _begin(
-        self,
-        link: MeasuredLink,
-        request: Request[Any],
-        timeout_s: float,
-        on_reply: OnReply[Any],
-        lane: Lane,
-    ) -> None:
-        call = SlowLinkCall(self._ctx, link, request, timeout_s, next(self._transfer_ids), lane)
-        try:
-            if link.call_counts[lane] >= CALLS_MAX or link.call_bytes[lane] >= CALL_BYTES_MAX:
-                raise Overloaded(f"too many requests are waiting for {link.describe()}")
-            self._ctx.tasks.spawn(self._run(link, call, on_reply), f"slow call to {link.node}")
-        except Overloaded as error:
-            self._ctx.loop.call_soon(on_reply, link.node, error.with_traceback(None))
-        else:
-            self._count(link, call, 1)
+    def _begin(self, link: MeasuredLink, call: SlowLinkCall, on_reply: OnReply[Any]) -> None:
+        if link.call_counts[call.lane] >= CALLS_MAX or link.call_bytes[call.lane] >= CALL_BYTES_MAX:
+            raise Overloaded(f"too many requests are waiting for {link.describe()}")
+        self._ctx.tasks.spawn(self._run(link, call, on_reply), f"slow call to {link.node}")
+        self._count(link, call, 1)
 
     async def _run(self, link: MeasuredLink, call: SlowLinkCall, on_reply: OnReply[Any]) -> None:
         outcome: Reply | DynamoError

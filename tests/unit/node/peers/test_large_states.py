@@ -1,29 +1,30 @@
-"""Large states, and oversized ones that release 0.15.0 exchanges in parts."""
+"""States that are sent in several parts."""
 
 import asyncio
+import math
 import tracemalloc
 
 import pytest
-from msgspec.structs import replace
 
 from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.ids import Actor
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, Overloaded, PeerLost
 from dynamo.node.part import IncomingCall
-from dynamo.node.peers.large_states import LargeStateRequestHandler, LargeStateTransfer
-from dynamo.node.peers.level_14_parts import READS_MAX
+from dynamo.node.peers import large_states as module
+from dynamo.node.peers.large_states import (
+    BYTES_PER_S_MIN,
+    READS_MAX,
+    LargeStateRequestHandler,
+    LargeStateTransfer,
+)
 from dynamo.node.peers.outgoing import OutgoingCall
-from dynamo.node.transfers.staging import TRANSFER_BYTES_MAX, StagingArea
-from dynamo.rpc.connection import BYTES_PER_S_MIN
+from dynamo.node.transfers.staging import StagingArea
 from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
-    WHOLE_STATE,
-    CopyAfterHintWait,
     CopyPartReply,
     CopyReply,
-    LargeCopyAfterHintWait,
     LargeCopyReply,
     ReplicaGet,
     ReplicaGetPart,
@@ -44,52 +45,45 @@ OTHER = encode_siblings(EMPTY.write(A, b"c" * 210, {}, 0))
 class Peer(Replicas):
     """A peer behind a transfer whose messages take 100 bytes of a state."""
 
-    def __init__(self, held=LARGE, message_bytes_max=100, **known):
+    def __init__(self, held=LARGE, part_bytes_max=100, **known):
         super().__init__()
         self.held = CopyReply(held, **known)
         self.stored = []
         self.transfer = LargeStateTransfer(
-            self.send, self.send_in_pieces, message_bytes_max=message_bytes_max, timeout_s_max=10.0
+            self.send, part_bytes_max=part_bytes_max, timeout_s_max=10.0
         )
         self.answers = LargeStateRequestHandler(
             lambda _: self.held,
             self.store,
             StagingArea(asyncio.get_running_loop(), stalled_after_s=10.0),
-            message_bytes_max=message_bytes_max,
+            part_bytes_max=part_bytes_max,
         )
         self.replies = []
         self.timeouts_s = []
-        self.in_pieces = []
 
     def send(self, node, request, timeout_s, on_reply, *lane):
         self.timeouts_s.append(timeout_s)
         super().send(node, request, timeout_s, on_reply, *lane)
 
-    def send_in_pieces(self, node, request, *arguments):
-        self.in_pieces.append(request)
-        self.send(node, request, *arguments)
-
     def store(self, request, respond):
         self.stored.append(request)
         respond(Done())
 
-    def ask(self, request, timeout_s=2.0, lane=Lane.CLIENT):
+    def ask(self, request, timeout_s=2.0):
         def on_reply(_node, reply):
             self.replies.append(reply)
 
         follow_ups = self.transfer.follow_ups
-        call = OutgoingCall(N1, request, timeout_s, on_reply, lane, 0.0, follow_ups)
+        call = OutgoingCall(N1, request, timeout_s, on_reply, Lane.CLIENT, 0.0, follow_ups)
         if type(request) is ReplicaPut and len(request.state) > self.transfer.plain_bytes_max:
             self.transfer.put(call)
         else:
             self.send(N1, request, timeout_s, call.receive)
 
-    def is_answered_by(self, other, before=lambda request: None, *, is_level_14=True):
+    def is_answered_by(self, other, before=lambda request: None):
         """Let another node answer until nothing is asked any more."""
         while not self.replies:
             request = self.asked[-1][1]
-            if is_level_14 and isinstance(request, ReplicaGetPart):
-                request = replace(request, offset=max(request.offset, 0))
             before(request)
             replies = []
             ask(other.answers, request, replies.append)
@@ -97,51 +91,12 @@ class Peer(Replicas):
 
 
 async def test_large_state_is_reassembled_and_stored_once():
-    receiver = Peer()
-    replies = []
-    for offset in range(0, len(LARGE), 100):
-        assert not receiver.stored
-        data = LARGE[offset : offset + 100]
-        message = ReplicaPutPart(b"key", "n9", 1, offset, len(LARGE), data, stamp=b"stamp")
-        ask(receiver.answers, message, replies.append)
-    assert replies == [Done()] * 3
-    assert receiver.stored == [ReplicaPut(b"key", LARGE, "n9", stamp=b"stamp")]
-
-
-async def test_oversized_state_is_written_in_pieces():
-    sender = Peer()
-    request = ReplicaPut(b"key", LARGE, "n9")
-    sender.ask(request)
-    sender.answer(N1, Done())
-    assert (sender.in_pieces, sender.replies) == ([request], [Done()])
-
-
-@pytest.mark.parametrize("may_lack", [False, True])
-async def test_oversized_state_is_read_with_one_request_in_pieces(may_lack):
-    asking, asked = Peer(), Peer(may_lack=may_lack)
-    asking.ask(ReplicaGet(b"key", "n9", False))
-    asking.is_answered_by(asked, is_level_14=False)
-    assert asking.replies == [CopyReply(LARGE, may_lack)]
-    assert asking.in_pieces == [ReplicaGetPart(b"key", "n9", WHOLE_STATE)]
-    assert len(asking.timeouts_s) == 2
-
-
-async def test_state_that_becomes_oversized_after_its_size_was_read_is_fetched():
-    asking = Peer()
-    asking.ask(ReplicaGet(b"key", "", False))
-    asking.answer(N1, LargeCopyAfterHintWait(100, "n2"))
-    asking.is_answered_by(Peer(), is_level_14=False)
-    assert (asking.in_pieces, asking.replies) == ([], [CopyAfterHintWait(LARGE, False, "n2")])
-
-
-@pytest.mark.parametrize("lane", Lane)
-async def test_only_a_repair_may_read_parts_for_longer_than_its_timeout(lane):
-    asking = Peer()
-    asking.ask(ReplicaGet(b"key", "", False), timeout_s=0.01, lane=lane)
-    asking.answer(N1, LargeCopyReply(len(LARGE)))
-    await asyncio.sleep(0.02)
-    asking.is_answered_by(Peer())
-    assert type(asking.replies[0]) is (CopyReply if lane is Lane.BACKGROUND else PeerLost)
+    sender, receiver = Peer(), Peer()
+    sender.ask(ReplicaPut(b"key", LARGE, "n9"))
+    sender.is_answered_by(receiver)
+    assert sender.replies == [Done()]
+    assert len(sender.timeouts_s) == math.ceil(len(LARGE) / 100) > 1
+    assert receiver.stored == [ReplicaPut(b"key", LARGE, "n9")]
 
 
 async def test_a_small_state_is_sent_unchanged():
@@ -164,7 +119,7 @@ async def test_large_state_is_read_in_parts(may_lack):
 
 async def test_clock_only_read_uses_single_message():
     replies = []
-    ask(Peer(message_bytes_max=10).answers, ReplicaGet(b"key", "", True), replies.append)
+    ask(Peer(part_bytes_max=10).answers, ReplicaGet(b"key", "", True), replies.append)
     assert replies == [CopyReply(LARGE)]
 
 
@@ -218,7 +173,7 @@ async def test_total_size_of_incoming_transfers_is_limited(monkeypatch):
     ask(peer.answers, part(0, b"x" * 100, transfer=2), replies.append)
     assert replies == [Done(), Done()]
     with pytest.raises(BadRequest):
-        ask(peer.answers, part(0, b"x", size_bytes=TRANSFER_BYTES_MAX + 1, transfer=3))
+        ask(peer.answers, part(0, b"x", size_bytes=module.STATE_BYTES_MAX + 1, transfer=3))
 
 
 async def test_completed_transfer_releases_memory():
@@ -238,7 +193,7 @@ async def test_completed_transfer_releases_memory():
 
 async def test_timeout_grows_with_state_size_up_to_limit():
     state = encode_siblings(EMPTY.write(A, bytes(BYTES_PER_S_MIN), {}, 0))
-    peer = Peer(message_bytes_max=len(state) // 2)
+    peer = Peer(part_bytes_max=len(state) // 2)
     peer.ask(ReplicaPut(b"key", state, ""), timeout_s=2.0)
     assert peer.timeouts_s[0] == pytest.approx(3.0, abs=0.1)
     peer.ask(ReplicaPut(b"key", state, ""), timeout_s=9.5)
