@@ -241,7 +241,9 @@ class SlowLinkCall:
                     await download.retry(partial(self._fetch, download, staged), _can_resume_after)
                     return parse_enclosed_reply(staged.data, self.request)
         except DynamoError as error:
-            raise PeerLost(f"failed to fetch a reply from {self._link.node}: {error}") from None
+            # If only this node's memory is short, a stand-in must not replace the peer.
+            kind = Overloaded if is_paced and type(error.__cause__) is Overloaded else PeerLost
+            raise kind(f"failed to fetch a reply from {self._link.node}: {error}") from None
         finally:
             self._drop_at_peer()
 
@@ -298,7 +300,7 @@ class SlowLinkCall:
         try:
             staged = staging.reserve(self._transfer_id, size_bytes)
         except Overloaded as error:
-            raise self._failure(str(error)) from None
+            raise self._failure(str(error)) from error
         try:
             yield staged
         finally:

@@ -5,9 +5,9 @@ staged reply may contain a value that is deleted before it has been fetched. Its
 held until it is dropped (step 8 in `node/tombstones/collector.py`).
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, Overloaded, RequestError
@@ -18,7 +18,7 @@ from dynamo.node.peers.slow_links.calls import OUTAGE_S_MAX, PIECE_BYTES_MAX
 from dynamo.node.peers.slow_links.held_keys import KeyHolder, keys_in
 from dynamo.node.transfers.staging import StagedTransfer
 from dynamo.rpc.frames import encode_enclosed, parse_enclosed_request
-from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.transfers import (
     DropTransfer,
     EnclosedCall,
@@ -98,7 +98,7 @@ class SlowLinkRequestHandler(Part):
         if isinstance(request, EnclosedCall) or type(request) not in self._served:
             raise BadRequest(f"{type(request).__name__} cannot be enclosed in another request")
         name = _TransferName(incoming.node, call.transfer_id, is_reply=True)
-        respond = partial(self._respond, name, call.reply_bytes_max, keys_in(request), incoming)
+        respond = partial(self._respond, name, call.reply_bytes_max, request, incoming)
         enclosed = IncomingCall(incoming.node, incoming.deadline_s, respond, sent_s)
         self._served[type(request)](request, enclosed)
 
@@ -106,7 +106,7 @@ class SlowLinkRequestHandler(Part):
         self,
         name: _TransferName,
         bytes_max: int,
-        requested_keys: Sequence[bytes],
+        request: Request[Any],
         incoming: IncomingCall,
         reply: Reply | DynamoError,
     ) -> None:
@@ -120,11 +120,13 @@ class SlowLinkRequestHandler(Part):
         try:
             staged = self._reserve(name, len(data))
         except DynamoError as error:
-            # The request has been handled, so this must not look like a rejection.
-            incoming.respond(RequestError(f"failed to send a reply: {error}"))
+            # A write has been handled, so this must not look like a rejection. A read must not
+            # look like a failure, or a stand-in without the key could replace this node.
+            kind = RequestError if request.is_write else Overloaded
+            incoming.respond(kind(f"failed to send a reply: {error}"))
             return
         staged.data = bytearray(data)
-        keys = [*requested_keys, *keys_in(reply)]
+        keys = [*keys_in(request), *keys_in(reply)]
         self._holder.record_keys_in_transit(keys, 1)
         staged.on_dropped = partial(self._holder.record_keys_in_transit, keys, -1)
         incoming.respond(EnclosedReply(b"", len(data)))

@@ -299,3 +299,11 @@ async def test_invalid_message_is_rejected_without_effect(message):
     with pytest.raises(DynamoError):
         await call(pair.send_whole, N2, message, 2)
     assert (pair.handled, pair.callee.slow_links.staging.reserved_bytes) == ([], 0)
+
+
+@pytest.mark.parametrize("full", ["caller", "callee"])
+async def test_read_that_lacks_staging_memory_is_overloaded_rather_than_failed(full):
+    pair = Pair()
+    getattr(pair, full).slow_links.staging.reserve("other", 2**30)
+    with pytest.raises(Overloaded):
+        await pair.call(READ, 5)
