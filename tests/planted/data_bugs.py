@@ -36,7 +36,7 @@ def drops_old_copies_when_the_move_begins():
             for partition in filter(view.ring.is_moving, range(view.ring.partitions)):
                 for _, key, _ in orphans._trees.index.page(partition, b"", 10_000)[0]:
                     n = len(view.primaries(key)) if key else 0
-                    sets = view.ring.preference_list(partition, n).sets if n else ()
+                    sets = view.ring.preference_list(partition, n).joint_sets if n else ()
                     if sets and view.me not in sets[1] and (state := objects.get(key)):
                         objects.drop_unread_objects(
                             {key: state_digest(key, state)}, lambda _error: None

@@ -136,9 +136,13 @@ class ObjectReads:
         return await self._gate.run(request, lambda _admitted: read)
 
     def view_of_finished_read(
-        self, request: KeyRequest[Any], view: ObjectView | None = None, *, is_counted: bool = True
+        self,
+        request: KeyRequest[Any],
+        view: ObjectView | None = None,
+        *,
+        counts_in_metrics: bool = True,
     ) -> ObjectView:
-        """The object that a finished `read` found. With `is_counted`, counts a hit or a miss."""
+        """The object that a finished `read` found. It can count as a hit or a miss."""
         if view is None:
             self._refresh_policy(request)
             view = object_view_of(
@@ -175,7 +179,7 @@ class ObjectReads:
                 view = structs.replace(view, context=mark_as_counter(view.context))
         if request.size_bytes >= LARGE_STATE_BYTES_MIN or request.key in self.sizes.seen:
             self.sizes.record(request.key, request.encoded, request.size_bytes)
-        if not is_counted:
+        if not counts_in_metrics:
             return view
         if view.exists:
             self._counters.read_hits += 1

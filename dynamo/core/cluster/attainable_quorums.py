@@ -57,7 +57,11 @@ def attainable_quorum(
 
     def is_met(quorum: WriteQuorum) -> bool:
         requirements = requirements_of(
-            quorum, slots.items(), preference.sets, preference.machines, preference.machines_max
+            quorum,
+            slots.items(),
+            preference.joint_sets,
+            preference.machines,
+            preference.machines_max,
         )
         return first_unmet_requirement(requirements, slots.keys(), slots) is None
 

@@ -42,7 +42,8 @@ class PreferenceList:
         primaries: the nodes that hold the partition, joining replicas last. The first one owns it.
         joining_replicas: the primaries that are still copying the partition. They do not coordinate
             writes.
-        sets: while the partition moves, its old and new replicas (`core/quorums/requirements.py`).
+        joint_sets: while the partition moves, its old and new replicas
+            (`core/quorums/requirements.py`).
         stand_ins: the other nodes, best first.
         slots: one `Slot` for each primary: the nodes to ask if all primaries are reachable.
         machines: the machine of each node; empty if no two nodes share one.
@@ -53,7 +54,7 @@ class PreferenceList:
 
     primaries: tuple[NodeId, ...]
     joining_replicas: tuple[NodeId, ...] = ()
-    sets: tuple[Set[NodeId], ...] = ()
+    joint_sets: tuple[Set[NodeId], ...] = ()
     stand_ins: tuple[NodeId, ...]
     slots: tuple[Slot, ...]
     machines: Mapping[NodeId, str] = field(default_factory=dict, compare=False)
@@ -84,24 +85,26 @@ class PreferenceList:
 
     def new_tally(self, quorum: ReadQuorum | WriteQuorum, slots: Slots) -> Tally:
         """A tally for the replies of `slots` to a request for this partition."""
-        return Tally(quorum, slots, self.sets, self.machines, machines_max=self.machines_max)
+        return Tally(quorum, slots, self.joint_sets, self.machines, machines_max=self.machines_max)
 
     def new_read_tally(self, quorum: ReadQuorum, slots: Slots) -> ReadTally:
         """Like `new_tally`, with the rules for "not found" replies."""
-        return ReadTally(quorum, slots, self.sets, self.machines, machines_max=self.machines_max)
+        return ReadTally(
+            quorum, slots, self.joint_sets, self.machines, machines_max=self.machines_max
+        )
 
     # -- quorums during rebalancing ----------------------------------------------------------------
 
     @property
     def replica_sets(self) -> tuple[Set[NodeId], ...]:
         """The old and new replica sets of a moving partition; otherwise just the primaries."""
-        return self.sets or (frozenset(self.primaries),)
+        return self.joint_sets or (frozenset(self.primaries),)
 
     def is_joint_majority(self, nodes: Set[NodeId]) -> bool | None:
         """Whether `nodes` include most old and most new replicas; None if nothing is moving."""
-        if not self.sets:
+        if not self.joint_sets:
             return None
-        return all(2 * len(replicas & nodes) > len(replicas) for replicas in self.sets)
+        return all(2 * len(replicas & nodes) > len(replicas) for replicas in self.joint_sets)
 
     def requirements_for(
         self, needs: Sequence[QuorumRequirement], n: int, sloppy_slots: Slots = ()
@@ -112,7 +115,7 @@ class PreferenceList:
         those. An error names the first one that is unmet, in that order.
         """
         return [
-            *require_in_each_replica_set(needs, n, self.sets, sloppy_slots),
+            *require_in_each_replica_set(needs, n, self.joint_sets, sloppy_slots),
             *needs,
             *require_machines(needs, self.machines, self.machines_max),
         ]

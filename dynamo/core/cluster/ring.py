@@ -121,7 +121,7 @@ class Ring:
             groups: dict[object, tuple[PreferenceList, list[int]]] = {}
             for partition in range(self.partitions):
                 preference = self.preference_list(partition, n, count)
-                alike = preference.primaries, preference.sets
+                alike = preference.primaries, preference.joint_sets
                 groups.setdefault(alike, (preference, []))[1].append(partition)
             self._partition_groups[n, count] = list(groups.values())
         return self._partition_groups[n, count]
@@ -205,7 +205,7 @@ class Ring:
         return PreferenceList(
             primaries=primaries,
             joining_replicas=primaries[len(old) :],
-            sets=() if is_settled else (frozenset(old), frozenset(new)),
+            joint_sets=() if is_settled else (frozenset(old), frozenset(new)),
             stand_ins=nodes[len(primaries) :],
             slots=tuple(Slot(node) for node in primaries),
             machines=placement.machines,

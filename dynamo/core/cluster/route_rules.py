@@ -61,7 +61,7 @@ class QuorumRules:
     def rule_for(self, route: Route, quorum: ReadQuorum | WriteQuorum) -> QuorumRule:
         """The rule for a request. A read may count a stand-in only through a `ReadTally`."""
         preference = route.preference
-        shape = self._shape_of(route.slots, len(preference.primaries), preference.sets)
+        shape = self._shape_of(route.slots, len(preference.primaries), preference.joint_sets)
         if preference.has_shared_machine or (quorum.node_confirms and preference.machines):
             shape = shape, _machine_shape_of(route)
         rule = self._rules.get((shape, quorum))

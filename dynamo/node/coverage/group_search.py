@@ -114,7 +114,7 @@ class GroupSearch(IndexSearch):
         )
         stand_ins = [slot for slot in slots if slot.stands_in_for and quorum.sloppy]
         needs = requirements_of(
-            quorum, slots, preference.sets, preference.machines, preference.machines_max
+            quorum, slots, preference.joint_sets, preference.machines, preference.machines_max
         )
         if not first_unmet_requirement(needs, {slot.node for slot in primaries}):
             return primaries, [], needs

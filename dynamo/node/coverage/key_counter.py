@@ -115,7 +115,7 @@ class KeyCounter(Part):
         replicas = coverage.preference_list(partition)
         needs = coverage.requirements_for(replicas)
         request = CountKeys(partition, prefix, b"", coverage.conflicts, view.ring.epoch)
-        while not (replicas.sets or coverage.hint_slots):
+        while not (replicas.joint_sets or coverage.hint_slots):
             askable = view.reachable - failed - coverage.doubtful
             nodes = choose_primaries(
                 needs,

@@ -172,7 +172,7 @@ class ListingContext:
         primaries = self.doubtful.intersection(preference.primaries)
         count = self.required_replica_count + copies_among(self.doubtful) - copies_among(primaries)
         n = self.quorum.n
-        if preference.sets and len(old := preference.sets[0]) < n:
+        if preference.joint_sets and len(old := preference.joint_sets[0]) < n:
             # The count is scaled to each replica set, and older writes are only in the old one.
             hidden = copies_among(self.doubtful) - copies_among(self.doubtful & old)
             needed = scaled_quorum(self.required_replica_count, len(old), n) + hidden

@@ -60,7 +60,7 @@ class SilentPeers:
         """None if the request does not need a silent peer, or cannot succeed without one."""
         # During a rebalance, the size of a sloppy quorum depends on the nodes that were asked
         # first.
-        if route.preference.sets or self._progress(route, quorum) is COMPLETE:
+        if route.preference.joint_sets or self._progress(route, quorum) is COMPLETE:
             return None
         if isinstance(quorum, WriteQuorum):
             detour = self._with_stand_ins(route, quorum)

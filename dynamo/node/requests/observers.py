@@ -99,7 +99,7 @@ class RequestObservers:
         gets = 0
         puts = 0
         for request in requests:
-            if not request.is_counted:
+            if not request.counts_in_metrics:
                 continue
             if isinstance(request, WriteRequest):
                 puts += 1
@@ -131,7 +131,7 @@ class RequestObservers:
             took_s = now_s - request.began_s
             if request.error is not None or took_s >= SLOW_S:
                 self._report_request(request, took_s)
-            if not request.is_counted:
+            if not request.counts_in_metrics:
                 continue
             if isinstance(request, WriteRequest):
                 stats.puts_at_work -= 1
@@ -168,13 +168,13 @@ class RequestObservers:
 
     def _report_request(self, request: AnyKeyRequest, took_s: float) -> None:
         error = request.error if isinstance(request.error, DynamoError) else None
-        if error is not None and request.is_counted and not isinstance(error, CLIENT_ERRORS):
+        if error is not None and request.counts_in_metrics and not isinstance(error, CLIENT_ERRORS):
             if isinstance(request, WriteRequest):
                 self._stats.counters.writes_unmet += 1
             else:
                 self._stats.counters.reads_unmet += 1
         if not (
-            request.is_counted or (request.forwarded and request.reply_trace)
+            request.counts_in_metrics or (request.forwarded and request.reply_trace)
         ) or not self.count_and_check_report_limit(error):
             return
         receipt = Receipt()
@@ -190,7 +190,7 @@ class RequestObservers:
                 and (request.phase is ROUTED or isinstance(request.phase, QuorumRead))
             )
             receipt = Receipt(read=known) if is_reading else Receipt(write=known)
-        client = request.source.identify() if request.source and request.is_counted else None
+        client = request.source.identify() if request.source and request.counts_in_metrics else None
         size_bytes = (
             request.change_bytes
             if isinstance(request, WriteRequest)

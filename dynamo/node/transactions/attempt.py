@@ -408,7 +408,7 @@ class TransactionAttempt:
         def make(key: Key) -> AnyKeyRequest:
             until_s = self._deadlines.waits_until_s if waits else self._request_deadline_s()
             request = self._steps.update(key, (step, *self.operations[key]), until_s)
-            request.is_counted = key not in locked_before and step.bytes_max is not None
+            request.counts_in_metrics = key not in locked_before and step.bytes_max is not None
             self._writes[key] = ()
             return request
 

@@ -95,14 +95,14 @@ class StepRunner:
         scope = RequestScope(until_s - self._ctx.clock_s())
         update = Update(tuple(operations))
         request = self._coordinator.update(key, update, *self.quorums(key[:2]), scope)
-        request.is_counted = False
+        request.counts_in_metrics = False
         return request
 
     def read_majority(self, key: Key, until_s: float) -> KeyRequest[Siblings]:
         """A quorum read, which returns a locked state instead of waiting."""
         scope = RequestScope(until_s - self._ctx.clock_s())
         request = self._coordinator.get(key, self.quorums(key[:2])[0], scope)
-        request.is_counted = False
+        request.counts_in_metrics = False
         return request
 
     async def run_all(

@@ -60,7 +60,7 @@ class CollectionSiblingMerger(Part):
             read = properties.read_quorum()
             write = properties.write_quorum()
             (request := self._coordinator.get(key, read, RequestScope(JOIN_S_MAX))).queries = ()
-            request.is_counted = False
+            request.counts_in_metrics = False
             await request
             if request.query_results is not None:
                 # Any update stores the merge of the siblings. Use one without operations, which
@@ -69,5 +69,5 @@ class CollectionSiblingMerger(Part):
                 update = self._coordinator.update(
                     key, Update(()), read, write, RequestScope(timeout_s)
                 )
-                update.is_counted = False
+                update.counts_in_metrics = False
                 await update

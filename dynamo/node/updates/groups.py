@@ -241,7 +241,7 @@ class UpdateGrouper:
             # If any member was forwarded, the group must leave time for the reply to travel back.
             # The earliest one decides whether the group has waited during a freeze.
             forwarded=min(senders, key=attrgetter("sent_s"), default=None),
-            is_counted=False,
+            counts_in_metrics=False,
             on_done=_ignore,
             began_s=self._ctx.stopwatch_s(),
             steps=first.steps,

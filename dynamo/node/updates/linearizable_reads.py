@@ -110,7 +110,7 @@ class LinearizableReads:
         self, state: Siblings, preference: PreferenceList, holders: int, promised: Promise | None
     ) -> Finality:
         """See `Linearizer.finality_of`."""
-        if preference.sets:
+        if preference.joint_sets:
             return Finality.NEEDS_COORDINATOR
         for _, values in state.entries.values():
             for value in values:
@@ -222,7 +222,7 @@ class LinearizableReads:
                 properties.write_quorum(),
                 RequestScope(request.deadline_s - self._ctx.clock_s()),
             )
-            update.is_counted = False
+            update.counts_in_metrics = False
             await update
         except DynamoError as error:
             error.definite = True

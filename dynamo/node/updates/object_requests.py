@@ -89,7 +89,7 @@ class ObjectRequests:
             get.error = error.with_traceback(None)
             ctx.loop.call_soon(self._coordinator.batcher.finish_requests, [get])
             return
-        update.is_counted = False
+        update.counts_in_metrics = False
         update.begin(partial(self._end_get, get))
 
     def _end_get(self, get: AnyKeyRequest, update: AnyKeyRequest) -> None:

@@ -158,7 +158,7 @@ def _is_agreed(request: AnyUpdateRequest, found: Siblings) -> bool:
     """
     if found.is_empty:
         return True
-    is_moving = request.attempt.route is None or bool(request.attempt.route.preference.sets)
+    is_moving = request.attempt.route is None or bool(request.attempt.route.preference.joint_sets)
     return request.holders > 0 and not is_moving and found.entries == request.state.entries
 
 

@@ -162,7 +162,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
             self.deadline_s,
             read=self.read,
             write=self.write,
-            is_counted=False,
+            counts_in_metrics=False,
             steps=self.steps,
             change=update,
         )

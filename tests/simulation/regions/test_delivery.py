@@ -94,7 +94,9 @@ def test_replication_wait_requires_old_and_new_quorums_during_rebalance(monkeypa
         lists = {
             key: view.preference_list(encode_key(key), 3) for key in map(cart, "abcdefghijklmnop")
         }
-        key, (old, new) = next((key, one.sets) for key, one in lists.items() if one.sets)
+        key, (old, new) = next(
+            (key, one.joint_sets) for key, one in lists.items() if one.joint_sets
+        )
         for name in (min(old & new), "us4"):
             us.machines[name].disk.full = True
         await globe.put("eu1", key, "new")

@@ -102,7 +102,7 @@ async def race_overwrites(world, nodes):
     moving_count = 0
     for key in keys:
         view = world.node(nodes[0]).view
-        moving_count += bool(view.preference_list(encode_key(key), 3).sets)
+        moving_count += bool(view.preference_list(encode_key(key), 3).joint_sets)
         await asyncio.gather(*(write(world, node, key, b"v") for node in nodes))
     assert moving_count
     await world.wait_until_healthy()
@@ -156,7 +156,9 @@ def test_overwrite_that_misses_most_new_replicas_of_a_move_is_a_sibling(deletes)
         view = world.node("n1").view
         keys = (Key(b"default", b"b", b"%d" % number) for number in range(1000))
         key, (old, new) = next(
-            (key, sets) for key in keys if (sets := view.preference_list(encode_key(key), 3).sets)
+            (key, sets)
+            for key in keys
+            if (sets := view.preference_list(encode_key(key), 3).joint_sets)
         )
         [leaving] = old - new
         side = [leaving, min(old & new)]

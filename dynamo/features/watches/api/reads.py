@@ -50,7 +50,9 @@ class WatchReads:
     def _watched_state_of(
         self, request: KeyRequest[Any], view: ObjectView | None = None
     ) -> tuple[bytes, ObjectView]:
-        return request.encoded, self._objects.view_of_finished_read(request, view, is_counted=False)
+        return request.encoded, self._objects.view_of_finished_read(
+            request, view, counts_in_metrics=False
+        )
 
     async def _watched_state_in_steps(self, request: KeyRequest[Any]) -> tuple[bytes, ObjectView]:
         view = (
@@ -82,7 +84,7 @@ class WatchReads:
             self._node.ctx.clock_s() + scope.timeout_s,
             read=properties.read_quorum(options),
             conflicts=properties.conflicts,
-            is_counted=False,
+            counts_in_metrics=False,
         )
         await request
         if not any(outline.clock().has_seen(request.found) for outline in outlines):
@@ -91,7 +93,7 @@ class WatchReads:
         if not (current and request.primaries):
             return None
         request.state = current[0]
-        view = self._objects.view_of_finished_read(request, is_counted=False)
+        view = self._objects.view_of_finished_read(request, counts_in_metrics=False)
         # If some siblings are hidden or have expired, the others may fit an event.
         if len(view.values) < len(view.state):
             return None

@@ -58,7 +58,9 @@ class ReadRouter:
         quorum = self._request.read
         preference = read.route.preference
         awaited = read.awaited_nodes()
-        stragglers, responsive = self._detector.find(awaited, request.read_witnesses, preference)
+        stragglers, responsive = self._detector.find(
+            awaited, request.responsive_nodes_needed, preference
+        )
         self._stragglers |= stragglers
         if not (stragglers and request.may_bypass_stragglers) or stragglers != awaited.keys():
             return True
@@ -80,9 +82,9 @@ class ReadRouter:
         if read.primary_wait is not None and read.primary_wait.poll(usable, pending):
             return True
         if not self._meet_quorum(usable, preference):
-            if request.witnesses:
+            if request.write_acks:
                 read.expire()
-            return not request.witnesses
+            return not request.write_acks
         if request.trace is not None:
             request.trace.record_reroute(stragglers)
         self._detour = Route(preference.sloppy_slots_among(usable), preference, read.route.epoch)
@@ -103,7 +105,7 @@ class ReadRouter:
         route = read.route
         has_stand_in = any(node in self._view.reachable for node in route.preference.stand_ins)
         # During a rebalance, a sloppy quorum also shrinks with the number of usable replicas.
-        if not (self._request.read.sloppy and (has_stand_in or route.preference.sets)):
+        if not (self._request.read.sloppy and (has_stand_in or route.preference.joint_sets)):
             return False
         has_primary = any(
             route.can_coordinate(node) for node, _ in route.slots if node not in failures

@@ -41,7 +41,7 @@ def repair_primaries(
         known: the merged state of all nodes that answered.
         slots: the nodes that were asked.
         clocks: the encoded clock of what each of them holds; `MISSING` for nothing.
-        trace_recorder: the record for the trace, if the client wants one.
+        trace_recorder: records the repairs, if the client wants a trace.
         read_again: starts another read of the key. It must not refer to any state.
     """
     state = encode_siblings(known)

@@ -168,7 +168,7 @@ class DeleteSteps:
         quorum = replace(deletion.read, r=majority(deletion.read.n))
         scope = deletion.scope.with_timeout(deletion.scope.timeout_s / 2)
         reading = _make_read(coordinator, deletion.key, quorum, scope)
-        reading.witnesses = deletion.read.required_acks
+        reading.write_acks = deletion.read.required_acks
         try:
             await reading
         except DynamoError:

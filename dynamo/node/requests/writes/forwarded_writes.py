@@ -70,7 +70,7 @@ class ForwardedWriteHandler(Part):
             self._writer.check_reaches_preferred_acks(message.key, quorum)
         request = steps.from_message(message, decode_key(message.key), quorum, incoming)
         request.trace = Trace(self._ctx.stopwatch_s, self._stragglers) if message.trace else None
-        request.is_counted = False
+        request.counts_in_metrics = False
         if message.waited_ms > 0:
             request.first_step_began_s = self._ctx.stopwatch_s() - message.waited_ms / 1000
         respond = self._respond if request.trace is None else self._respond_with_receipt

@@ -285,7 +285,7 @@ class WriteForwarder:
             raise DeadlineExceeded
         if is_lost:
             raise OutcomeUnknown(f"lost the connection to {node}, which was coordinating the write")
-        reply.receipt = ""  # the client gets only the validated trace in the trace
+        reply.receipt = ""  # the client gets only the validated copy in `request.trace`
         raise reply
 
     def _build_message(

@@ -50,8 +50,8 @@ class Overwriter:
             (self._clock_s() + request.deadline_s) / 2,  # the write keeps half of the time
             read=_read_quorum(quorum.n, r, sloppy=quorum.sloppy),
             conflicts=Conflicts.CAUSAL,
-            is_counted=False,
-            witnesses=min(quorum.required_acks, r),
+            counts_in_metrics=False,
+            write_acks=min(quorum.required_acks, r),
             first_step_began_s=request.first_step_began_s,
             on_done=partial(self._begin_put, put),
         )

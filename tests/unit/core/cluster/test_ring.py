@@ -143,14 +143,14 @@ def test_preference_list_has_two_replica_sets_while_primaries_change(
         tuple(primaries),
         tuple(joining_replicas),
     )
-    assert preference.sets == tuple(map(set, sets))
+    assert preference.joint_sets == tuple(map(set, sets))
 
 
 def test_old_replica_set_keeps_previous_n_val_until_partition_is_transferred():
-    assert FOUR.preference_list(0, 3, ReplicaCount(1, 1)).sets == ({"a"}, {"a"})
+    assert FOUR.preference_list(0, 3, ReplicaCount(1, 1)).joint_sets == ({"a"}, {"a"})
     resizing = Ring(4, replace(moving(FOUR, "abcd").placement, resizing=frozenset([0])))
-    assert resizing.preference_list(0, 3, ReplicaCount(3, 1)).sets == ({"a"}, {*"abc"})
-    assert FOUR.preference_list(0, 3, ReplicaCount(3, 1)).sets == ()
+    assert resizing.preference_list(0, 3, ReplicaCount(3, 1)).joint_sets == ({"a"}, {*"abc"})
+    assert FOUR.preference_list(0, 3, ReplicaCount(3, 1)).joint_sets == ()
 
 
 def test_incoming_replicas_and_stand_ins_cannot_coordinate():

@@ -27,7 +27,7 @@ def route(old="abc", new="", down="", machines=None):
     preference = PreferenceList(
         primaries=primaries,
         joining_replicas=primaries[len(old) :],
-        sets=(frozenset(old), frozenset(new)) if new else (),
+        joint_sets=(frozenset(old), frozenset(new)) if new else (),
         stand_ins=(*[node for node in NODES if node not in primaries],),
         slots=(*map(Slot, primaries),),
         machines=machines or {},
@@ -75,7 +75,7 @@ def test_primaries_that_complete_a_read_also_meet_its_read_tally():
         mask = sum(1 << at for at, slot in enumerate(drawn.slots) if not slot.stands_in_for)
         mask &= rng.randrange(64) | rng.randrange(64)
         if evaluate_replies(drawn, quorum, mask) is COMPLETE:
-            tally = ReadTally(quorum, drawn.slots, drawn.preference.sets, machines_max=0)
+            tally = ReadTally(quorum, drawn.slots, drawn.preference.joint_sets, machines_max=0)
             for node, _ in slots_in(drawn, mask):
                 rng.choice([tally.record_success, tally.record_not_found])(node)
             assert tally.verdict is QuorumVerdict.MET

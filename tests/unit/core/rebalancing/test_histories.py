@@ -51,7 +51,9 @@ def sets_of(placement, n_vals):
                 preference = ring.preference_list(
                     partition, n, overrides.override_for(bucket + b"k", n)
                 )
-                sets[bucket, partition] = preference.sets or (frozenset(preference.primaries),) * 2
+                sets[bucket, partition] = (
+                    preference.joint_sets or (frozenset(preference.primaries),) * 2
+                )
     return sets
 
 

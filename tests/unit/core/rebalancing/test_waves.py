@@ -66,7 +66,7 @@ def test_queued_partition_is_served_by_old_replicas_only():
     assert placement.queued
     for partition in placement.queued:
         preference = ring.preference_list(partition, 3)
-        assert (preference.primaries, preference.sets) == (before.replicas[partition], ())
+        assert (preference.primaries, preference.joint_sets) == (before.replicas[partition], ())
         assert ring.last_change_epoch(partition) == before.changed[partition]
         assert not ring.is_moving(partition)
 

@@ -206,7 +206,9 @@ class BlockedPopRegistry(Part):
         nodes = [node for node, _ in route.slots]
         needs = majority_requirements(route.preference.replica_sets)
         are_majority = all(need.count_acks(set(nodes)) >= need.count for need in needs)
-        return nodes if route.preference.sets else choose_primaries(needs, nodes), are_majority
+        return nodes if route.preference.joint_sets else choose_primaries(
+            needs, nodes
+        ), are_majority
 
     def _withdraw(self, issued: _IssuedTicket) -> None:
         for node in issued.holders:
