@@ -149,9 +149,8 @@ class Gossip(Part):
         if isinstance(digest, GossipGroups):  # the peer has too many gossip records to list at once
             await self._exchange_groups(node, digest, deadline_s, lane)
         elif digest.names:
-            exchange = GossipRecordExchange(
-                self._view.gossip_records, digest.names, digest.versions
-            )
+            records = self._view.gossip_records
+            exchange = GossipRecordExchange(records, digest.names, digest.versions)
             await self._exchange_pieces(node, exchange, deadline_s, lane)
         self.synced_peers.add(node)
 
