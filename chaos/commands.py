@@ -26,6 +26,7 @@ from chaos.testing.search import settings
 from chaos.testing.search.report import format_progress
 from chaos.testing.search.search import SearchCoverage
 from chaos.testing.search_command import CommandTest, search_commands
+from dynamo.core.support.typos import probably_meant_name
 from dynamo.errors import DynamoError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 from dynamo.terminal.repeated_options import RootGroup
@@ -51,23 +52,27 @@ def standalone_commands() -> None:
 @click.argument("file", type=click.Path(path_type=Path), default="experiment.toml")
 @click.option("--from", "name", metavar="NAME", help="Copy this built-in experiment, such as cap.")
 def new(file: Path, name: str | None) -> None:
-    """Create an experiment file from a template, or from a built-in experiment."""
+    """Create an experiment file to edit."""
     text = TEMPLATE if name is None else _read_built_in(name)
     file = file if file.suffix else Path(f"{file}.toml")
     try:
         with file.open("x", encoding="utf-8") as opened:
             opened.write(text)
     except OSError as error:
-        raise click.UsageError(f"cannot create {file}: {error.strerror}") from error
+        raise click.UsageError(
+            f"cannot create {file}: {error.strerror}; choose another path"
+        ) from error
     click.echo(f"Edit {file}, then run: dynamo chaos run {shlex.quote(str(file))}")
 
 
 def _read_built_in(name: str) -> str:
     files = built_in_files()
     if name.lower() not in files:
+        meant = probably_meant_name(name[:40], files)
+        hint = f"did you mean {meant!r}?" if meant else "give an experiment's name, not its ID."
         raise click.BadParameter(
-            f"no built-in file is named {name!r}; choose one of {', '.join(sorted(files))}."
-            " The other experiments need more than a file can express.",
+            f"no built-in file is named {name!r}; {hint} Only these experiments have a file:"
+            f" {', '.join(sorted(files))}",
             param_hint="--from",
         )
     return files[name.lower()].read_text(encoding="utf-8")

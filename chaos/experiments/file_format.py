@@ -147,7 +147,7 @@ class FaultTable(Struct, frozen=True):
     at_s: _Seconds = 0
     lasts_s: _Seconds = 6
     every_s: Annotated[float | None, Meta(description="a number of seconds")] = None
-    times: Annotated[int, Meta(ge=1, le=100, description="an integer between 1 and 100")] = 1
+    times: Annotated[int, Meta(ge=1, le=100, description="an integer between 2 and 100")] = 1
     trigger: _Text = "any"
 
 
@@ -290,8 +290,8 @@ class ExperimentFile(Struct, frozen=True):
         fault = Fault.parse(timed.fault).resolve_nodes(self.names)
         if fault.every_s or (timed.every_s is None) != (timed.times == 1):
             raise SettingError(
-                "to repeat a fault, give its table both the keys every_s (the period) and times"
-                " (at least 2), such as every_s = 10 and times = 3"
+                "to repeat a fault, give its table both the keys every_s (the period) and times,"
+                " which must be at least 2; for example, every_s = 10 and times = 3"
             )
         if timed.every_s is None:
             return fault

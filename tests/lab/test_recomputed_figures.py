@@ -253,9 +253,9 @@ def test_bank_sentences(runs):
     independent, *atomic = run.modes
     groups = [select(run.after, independent), select(run.before, independent)]
     groups += [select(run.history, mode) for mode in atomic]
-    assert figures_in(run.summary["conclusion"]) == [
-        count(total_of(audit) != 0 for audit in successful_reads(group)) for group in groups
-    ]
+    wrong = [count(total_of(audit) != 0 for audit in successful_reads(group)) for group in groups]
+    failed_audits = sum(op.action == "get" and op.outcome != "ok" for op in run.history)
+    assert figures_in(run.summary["conclusion"]) == [*wrong, str(failed_audits)]
     unknown = sum(op.action == "put" and op.outcome == "info" for op in run.during)
     periods = run.summary["tables"][0]["periods"]
     duration = f"{run.until_s - run.cut_s:.1f}"

@@ -140,6 +140,12 @@ def compare_methods(trial: Trial) -> Iterator[Finding]:
     yield check_total_was_broken(trial)
     for mode, *_ in _METHODS:
         yield Observation(f"With {mode.name}, {_describe_audits(trial, mode)}.")
+    audits = [op for op in trial.operations if not op.is_write]
+    if failed := sum(audit.outcome is not RequestOutcome.OK for audit in audits):
+        yield Observation(
+            f"Another {pluralize(failed, 'audit')} failed. An audit needs every account."
+            " The table counts only transfers, and the timeline counts audits too."
+        )
 
 
 def _predict_failures(trial: Trial, method: _Method, side: str) -> str:

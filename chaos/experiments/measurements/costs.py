@@ -4,6 +4,7 @@
 to the results of a fault-free baseline trial.
 """
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -307,7 +308,9 @@ def _collect_baseline_cases(trial: Trial | None, quorums: Sequence[Quorum]) -> l
     sent_s = [request.invoked_s for request in requests_under_load(trial)] if trial else []
     if trial is None or not sent_s:
         return [{} for _ in quorums]
-    return _collect_cases(trial, Window(min(sent_s), max(sent_s)), quorums)
+    return _collect_cases(
+        trial, Window(min(sent_s), math.nextafter(max(sent_s), math.inf)), quorums
+    )
 
 
 def _collect_cases(trial: Trial, window: Window, quorums: Sequence[Quorum]) -> list[_CasesByCost]:

@@ -104,7 +104,7 @@ def test_repeating_fault_is_planned_once_for_each_occurrence(read):
         (repeating("every_s = 9"), "both the keys every_s .* and times"),
         (repeating("times = 2"), "both the keys every_s .* and times"),
         (repeating("at_s = 0", "kill n1 --every-s 2 --lasts-s 1"), "give its table"),
-        (repeating("every_s = 9, times = 101"), "times must be an integer between 1 and 100"),
+        (repeating("every_s = 9, times = 101"), "times must be an integer between 2 and 100"),
         (repeating("every_s = 9, times = 100"), "at 891 s.*reduce times or every_s"),
         (repeating("every_s = 9, times = 2", "wipe n1"), "wipe cannot repeat"),
         (
