@@ -321,6 +321,8 @@ const scenarios = {
   },
 
   async first_write_corrects_a_wrong_clock() {
+    // A write that is dated before the nodes started could be a copy that they have forgotten.
+    await sleep(5000);
     const { now } = Date;
     for (const skewS of [-1e9, -3600, -45, -5, 45, 3600]) {
       Date.now = () => now() + 1000 * skewS;
