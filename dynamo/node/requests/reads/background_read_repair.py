@@ -54,25 +54,20 @@ class BackgroundReadRepair:
         self._keys_in_repair: set[bytes] = set()
 
     def check_primaries_missed_by(self, read: QuorumRead) -> None:
-        """Schedule a check of each primary that has not answered a successful read."""
+        """Soon ask the primaries that a read has not heard from whether they have its result."""
         if read.choice is None:  # it has asked all nodes, and repairs them itself
             return
         clock = next(iter(read.clocks.values()))
         for node in read.choice.bits:
-            if node not in read.replies and node not in read.route.preference.joining_replicas:
-                self._schedule_check(node, read.key, clock, read.quorum.n)
-
-    def _schedule_check(self, node: NodeId, key: bytes, clock: bytes, n: int) -> None:
-        """Soon ask a primary for a key's vector clock, and repair the key unless it is `clock`."""
-        expected = self._open.get(node)
-        if expected is None:
-            expected = self._open[node] = {}
+            if node in read.replies or node in read.route.preference.joining_replicas:
+                continue
+            expected = self._open.setdefault(node, {})
             if self._timer is None:
                 self._timer = self._ctx.loop.call_later(DELAY_S, self._send_all)
-        if self._ctx.repairs.read_repair:
-            expected[key] = clock, n
-            if len(expected) >= KEYS_MAX:
-                self._send(node)
+            if self._ctx.repairs.read_repair:
+                expected[read.key] = clock, read.quorum.n
+                if len(expected) >= KEYS_MAX:
+                    self._send(node)
 
     def _send_all(self) -> None:
         self._timer = None
