@@ -180,13 +180,12 @@ def list_(lists_all: bool) -> None:
     lessons = [experiment for name in LESSONS for experiment in find_experiments(name)]
     others = [experiment for experiment in EXPERIMENTS if experiment not in lessons]
     listed = [*lessons, *others] if lists_all else lessons
-    table = Table(Column("name", no_wrap=True), box=None, pad_edge=False)
-    for heading in [*(["ID"] if lists_all else []), "simulated", "description"]:
-        table.add_column(heading)
+    columns: list[Column | str] = [Column("name", no_wrap=True), "simulated", "description"]
+    table = Table(*(["ID"] if lists_all else []), *columns, box=None, pad_edge=False)
     for experiment in listed:
         table.add_row(
-            experiment.name,
             *([experiment.id] if lists_all else []),
+            experiment.name,
             "no" if find_real_requirement(experiment) else "yes",
             LESSONS.get(experiment.name, experiment.title),
         )

@@ -158,7 +158,7 @@ def test_all_experiments_are_listed() -> None:
     output = typed("list", "--all").output
     assert all(one.name in output and one.id in output for one in EXPERIMENTS)
     assert "quick: E0 E1" in output
-    marks = dict(re.findall(r"^([\w-]+) +\w+ +(yes|no) ", output, re.M))
+    marks = dict(re.findall(r"^\w+ +([\w-]+) +(yes|no) ", output, re.M))
     assert len(marks) == len(EXPERIMENTS)
     assert list(marks)[: len(LESSONS)] == list(LESSONS)
     assert (marks["half-split"], marks["hinted-handoff"]) == ("yes", "no")
