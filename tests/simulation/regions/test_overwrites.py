@@ -14,9 +14,9 @@ pytestmark = pytest.mark.simulation
 KEY = Key(b"default", b"b", b"k")
 
 
-@pytest.mark.parametrize(("skew_ms", "values"), [(0, {"second"}), (150, {"first", "second"})])
-def test_overwrite_spares_a_concurrent_one_only_if_that_seems_to_be_later(skew_ms, values):
-    """The coordinator cannot tell clock skew from a write that has overtaken an abandoned one."""
+@pytest.mark.parametrize(("skew_ms", "values"), [(0, {"second"}), (150, {"first"})])
+def test_concurrent_overwrites_leave_only_the_one_that_seems_to_be_later(skew_ms, values):
+    """Clock skew decides which of them remains, but does not make them siblings."""
 
     async def story(globe):
         await globe.link("eu", "us")
