@@ -77,10 +77,10 @@ class ActiveFaults:
     def repeating_faults(self) -> list[Fault]:
         """The repeating faults, even if dormant. A node fault is listed for each node."""
         return [
-            one
+            part
             for fault, _, targets, *_ in self._faults.values()
             if fault.every_s
-            for one in _remaining_parts(fault, targets)
+            for part in _remaining_parts(fault, targets)
         ]
 
     def flapping_pairs(self, nodes: Collection[str]) -> set[tuple[str, str]]:
@@ -168,10 +168,10 @@ class ActiveFaults:
     def healable_faults(self) -> list[Fault]:
         """The faults that `end_between` can end by name. A node fault is listed for each node."""
         return [
-            one
+            part
             for fault, _, targets, *_ in self._faults.values()
             if fault.scope is not FaultScope.PROCESS and not fault.has_no_effect
-            for one in _remaining_parts(fault, targets)
+            for part in _remaining_parts(fault, targets)
         ]
 
     def is_partly_ended(self, fault: Fault) -> bool:
@@ -225,7 +225,7 @@ def _remaining_parts(fault: Fault, targets: Collection[Target]) -> list[Fault]:
     """A link fault itself, or a node fault for each of its nodes that is still in `targets`."""
     if fault.is_link_fault:
         return [fault]
-    return [one for one in fault.split_by_node() if one.nodes[0] in targets]
+    return [part for part in fault.split_by_node() if part.nodes[0] in targets]
 
 
 def _pairs_of(target: Target, nodes: Collection[str]) -> list[tuple[str, str]]:
